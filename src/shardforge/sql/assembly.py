@@ -1,7 +1,8 @@
-"""Puts the SQL side of a node together.
+"""Assembles the SQL layer of a node.
 
-`session` imports none of the features above it. A node gives `FEATURES` to each `Instance`, and a session finds COPY,
-replication and subscriptions there. `share` then joins the sessions of the process to those of the others.
+`session` imports none of the features that are layered above it. A node passes `FEATURES` to each `Instance`, and
+sessions reach COPY, replication and subscriptions through it. `share` then connects the process's sessions to those of
+the other processes.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ FEATURES: Final = Features(_STATEMENTS, SessionSlots, ReplicationFunctions)
 
 
 def share(instance: Instance, store: Store) -> None:
-    """Join an instance to the other processes until it ends. Call this before its first session."""
+    """Connect an instance to the other processes for its lifetime. Call this before its first session."""
     membership = instance.membership = store.membership
     instance.channels = ClusterChannels(membership)
     instance.advisory = AdvisoryClient(store)

@@ -1,6 +1,6 @@
-"""The binary format of COPY: a signature, tuples of length-prefixed fields, a trailer. PURE.
+"""Reads and writes COPY's binary format: a signature, tuples of length-prefixed fields, and a trailer. PURE.
 
-Source: PostgreSQL 15, COPY, "Binary Format", and src/backend/commands/copyfromparse.c for what is refused and how.
+Source: PostgreSQL 15, COPY, "Binary Format", and src/backend/commands/copyfromparse.c for the error cases.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ BinaryField = bytes | None
 
 
 class BinaryReader:
-    """Cuts a binary COPY FROM stream into records of `width` fields. Each call returns the records it completes.
+    """Splits a binary COPY FROM stream into records of `width` fields. Each call returns the completed records.
 
-    An error in the next record is not raised, but kept as `failure`. The caller raises it after it has taken the
-    records before.
+    An error in the next record is stored in `failure` instead of being raised. The caller raises it after processing
+    the preceding records.
     """
 
     def __init__(self, width: int, *, started: bool = False) -> None:
@@ -41,7 +41,7 @@ class BinaryReader:
         self._pieces: list[bytes] = []
         self._size = 0
         self._due = 0
-        """Records are searched only once this number of bytes is held, so a large one is not read at every piece."""
+        """Parsing waits until this many bytes are buffered, so that a large record is not rescanned for every piece."""
         self.started = started
         """Whether the header has been read."""
         self._ended = False
@@ -54,7 +54,7 @@ class BinaryReader:
         return [] if self._size < self._due else self.read()
 
     def finish(self) -> list[list[BinaryField]]:
-        """Return the last records. A stream that stops at the boundary of a record needs no trailer."""
+        """Return the last records. A stream that ends at a record boundary needs no trailer."""
         records = self.read()
         if self.failure is None:
             if not self.started:
@@ -64,7 +64,7 @@ class BinaryReader:
         return records
 
     def read(self) -> list[list[BinaryField]]:
-        """Return all records that are complete, however few bytes are held."""
+        """Return all complete records, regardless of how few bytes are buffered."""
         self._rest = sliced.joined(self._pieces)
         records: list[list[BinaryField]] = []
         try:
@@ -148,7 +148,7 @@ class BinaryReader:
 
 
 def checked(receive: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
-    """Wrap a type's `receive` function, so that it raises 22P03 for any bytes that are not a value of the type."""
+    """Wrap a type's `receive` function so that it raises 22P03 for any invalid input."""
 
     def read(data: bytes) -> Any:
         try:
@@ -162,7 +162,7 @@ def checked(receive: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
 
 
 def tuple_writer(senders: Sequence[Callable[[Any], bytes]]) -> Callable[[Sequence[Any]], list[bytes]]:
-    """Return a function that turns the values of one row into the parts of its tuple."""
+    """Return a function that encodes one row's values as the parts of a tuple."""
     count = _COUNT.pack(len(senders))
     pack = _LENGTH.pack
 

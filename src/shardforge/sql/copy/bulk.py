@@ -1,14 +1,16 @@
-"""COPY FROM STDIN of many rows: a worker reads them (`sql.bulk`).
+"""Runs a large COPY FROM STDIN by offloading the parsing to a worker process (`sql.bulk`).
 
-The first bytes are kept until it is clear that many follow. Into a table without rows, keys to other tables and
-conditions the rows go as files: into new storage, which nobody can name. At the end the table gets it, as after a
-TRUNCATE; where others can name the table, that takes a lock, which this transaction must not keep: so only outside of a
-block or script. Rows of other tables are encoded by the worker, and locked and written by this transaction
-(`copy.encoded`). Where that leaves them to the worker, the transaction commits with the COPY, as nothing may read them
-before.
+Input is buffered until it is clearly large. The rows are then stored in one of two ways:
 
-Whatever a worker is not sure of is read by `CopyIn`, row by row; of two rows with one key just these two. So every
-error is the one that `CopyIn` finds.
+- If the table is empty and has no foreign keys or conditions to check, the rows are ingested as files into new storage
+  that is invisible to other transactions. At the end the table switches to that storage, as after a TRUNCATE. If other
+  transactions can see the table, the switch needs an exclusive lock, which this transaction must not keep holding. It
+  is then done only outside a transaction block or multi-statement query.
+- Otherwise the worker encodes the rows, and this transaction locks and writes them (`copy.encoded`). If the worker
+  keeps the rows until commit, the COPY itself commits the transaction, because nothing may read them earlier.
+
+Any input that the worker cannot handle with certainty falls back to `CopyIn`, which reads row by row. For a duplicate
+key, only the two conflicting rows are replayed. Every error is therefore the one that `CopyIn` would report.
 """
 
 from __future__ import annotations
@@ -67,16 +69,16 @@ from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Isolation
 
 BLOCK_BYTES: Final = limits.declare(__name__, "BLOCK_BYTES", 4 << 20, small=100)
-"""The size of the blocks that go to the worker."""
+"""The size of the blocks that are sent to the worker."""
 TUPLE_BYTES_MAX: Final = 16 << 20
-"""From a larger tuple on, a binary COPY goes row by row."""
+"""A binary COPY falls back to the row-by-row path at the first tuple larger than this."""
 
 LOCK_MS: Final = 1000
-"""How long others may keep the table before the rows go in beside them."""
+"""Timeout for the exclusive table lock. After it, the rows are inserted normally, alongside other users."""
 
 
 def fits(session: SessionState, into: Insertion) -> bool:
-    """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
+    """Whether a worker can handle this COPY: each row depends only on the input and on values known in advance."""
     root, form = into.executable.plan.root, into.form
     assert isinstance(root, nodes.Insert), "a COPY inserts"
     change = root.change
@@ -95,13 +97,13 @@ def fits(session: SessionState, into: Insertion) -> bool:
         and not (form.binary and into.context.eval.settings.client_encoding != UTF8)
         and COPY_BY_WORKER.allows(features_of_change(change), fast_paths=session.settings.fast_paths)
         and not into.executable.precautions.singly
-        and not has_effects((change.checks, change.domains))  # later rows are read and numbered before these run
+        and not has_effects((change.checks, change.domains))  # later rows would be parsed and numbered before these run
         and not _needs_session(session, into)
     )
 
 
 def _needs_session(session: SessionState, into: Insertion) -> bool:
-    """Whether a column's type asks for more than a worker is told, which is `Settings` and the labels of enums."""
+    """Whether a column's type needs more session state than a worker gets, which is `Settings` and enum labels."""
     settings = settings_of(session.settings, session.settings.transaction_us)
     try:
         for column in into.columns:
@@ -117,34 +119,34 @@ def _allows(session: SessionState, shortcut: Shortcut, into: Insertion) -> bool:
 
 
 class BulkCopyIn:
-    """One COPY FROM STDIN."""
+    """One COPY FROM STDIN that uses a worker if the input is large enough, and `CopyIn` otherwise."""
 
     def __init__(self, session: SessionState, into: Insertion, again: Callable[[], Awaitable[Insertion]]) -> None:
-        """`again` makes another INSERT, once the table has changed."""
+        """`again` prepares a new INSERT after the table has changed."""
         self.columns = len(into.columns)
         self.binary = into.form.binary
         self._session = session
         self._into = into
         self._rows: CopyIn | None = None
-        """The row-by-row reader, once it takes all that comes."""
+        """The row-by-row reader, once all remaining input goes to it."""
         self._by_rows = CopyIn(into)
         self._again = again
         self._held: list[bytes] = []
         self._size = 0
         self._limit = choice.COPY_BYTES
-        """What is held is passed on when the stream has reached this size."""
+        """The buffered input is passed on when the stream reaches this size."""
         self._load: _Load | EncodedRows | None = None
         self._step: asyncio.Task[None] | None = None
 
     @property
     def rows(self) -> int:
-        """How many have come so far."""
+        """The number of rows received so far."""
         if self._rows is not None:
             return self._rows.rows
         return 0 if self._load is None else self._load.rows
 
     async def feed(self, data: bytes) -> None:
-        """Take the next piece of the stream."""
+        """Consume the next piece of the stream."""
         if self._rows is not None:
             await self._await_worker()  # its last step may still be feeding earlier bytes
             await self._rows.feed(data)
@@ -155,7 +157,7 @@ class BulkCopyIn:
             await self._pass_on(final=False)
 
     async def finish(self) -> str:
-        """Store what is left."""
+        """Store the remaining rows, and return the command tag."""
         if self._rows is None:
             await self._pass_on(final=True)
         await self._await_worker()
@@ -172,13 +174,13 @@ class BulkCopyIn:
         return tag
 
     async def close(self) -> None:
-        """The COPY is over, or given up."""
+        """Release the worker, whether the COPY finished or was aborted."""
         await cancel_all([self._step])
         if self._load is not None:
             await self._load.close()
 
     async def _pass_on(self, *, final: bool) -> None:
-        """Give what is held to the worker, which works on it while more comes."""
+        """Send the buffered input to the worker, which processes it while more arrives."""
         await self._await_worker()
         if self._rows is None and self._load is None:
             self._load = await self._begin(exact=self._size >= self._session.bulk.threshold("copy") and self._settle())
@@ -192,14 +194,14 @@ class BulkCopyIn:
         self._step = spawn(preemptible(self._take(self._load, data, final=final)), name="COPY")
 
     def _settle(self) -> bool:
-        """Complete the format from the beginning of the stream. False: that is one which no worker reads."""
+        """Complete the format from the start of the stream. Returns False if a worker cannot read that format."""
         form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
         if form is not None:
             self._use(self._into._replace(form=form))
         return form is not None
 
     async def _begin(self, lines: int = 0, *, exact: bool = True) -> _Load | EncodedRows | None:
-        """Have a worker read the stream from a line on. None: the rows go one by one."""
+        """Start a worker that reads the stream after `lines` lines. Returns None to use the row-by-row path."""
         session, into, rows = self._session, self._into, self._by_rows
         as_files = exact and self._load is None and await _takes_files(session, into)
         defaults = await defaults_of(session, rows) if exact else None
@@ -218,7 +220,7 @@ class BulkCopyIn:
         return EncodedRows(ddl.store.row_numbers, work, sent, defaults, rows, lines, unread=_is_unread(session, into))
 
     def _without_header(self) -> CopyFormat | None:
-        """Take the usual header from what is held, and return the format of the rest. None: it has another one."""
+        """Strip the standard header from the buffer and return the format of the rest, or None for another header."""
         data = sliced.joined(self._held)
         if not data.startswith(HEADER):
             return None
@@ -226,7 +228,10 @@ class BulkCopyIn:
         return dataclasses.replace(self._into.form, tuples_only=True)
 
     def _whole_tuples(self, data: bytes, *, final: bool) -> bytes:
-        """The whole tuples; the rest is held. A wrong or large rest stays with them, for the worker to refuse."""
+        """Return the complete tuples and buffer the rest.
+
+        A bad or oversized rest is included, for the worker to reject.
+        """
         end = frames(data, self.columns).end
         rest = data[end:]
         if len(rest) > TUPLE_BYTES_MAX or (final and rest not in (b"", TRAILER)):
@@ -236,18 +241,18 @@ class BulkCopyIn:
         return data[:end]
 
     def _use(self, into: Insertion) -> None:
-        """Insert with this statement from now on. Its format tells the readers of later rows how the stream began."""
+        """Switch to this INSERT. Its format records how the stream began, for the readers of later rows."""
         self._into = into
         self._by_rows = CopyIn(into)
 
     async def _await_worker(self) -> None:
-        """Return when the worker has done what it was given. Raises what is wrong with that."""
+        """Wait until the worker has processed its current block, and raise any error from it."""
         step, self._step = self._step, None
         if step is not None:
             await step
 
     async def _row_by_row(self) -> CopyIn:
-        """Let `CopyIn` have what is held, and all that follows."""
+        """Switch to `CopyIn` for the buffered input and everything after it."""
         rows = self._rows = self._rows or self._by_rows
         held, self._held = self._held, []
         for data in held:
@@ -269,7 +274,7 @@ class BulkCopyIn:
             self._held.insert(0, left)
             await self._begin_again(load)
             return
-        if load.rows:  # the others go in beside them
+        if load.rows:  # the remaining rows are inserted into the new storage
             self._use((await self._again())._replace(form=self._into.form))
         self._by_rows.go_on(load.lines, load.rows)
         await load.close()
@@ -281,7 +286,7 @@ class BulkCopyIn:
             await self._take(encoded, left, final=final)
 
     async def _begin_again(self, load: _Load) -> None:
-        """Others use the table: insert what was loaded row by row."""
+        """Fall back to inserting the loaded rows one by one, because other transactions are using the table."""
         load.defaults.give_back_all()
         self._by_rows.go_on(int(self._into.form.header), 0)
         async for data in load.all_lines():
@@ -289,18 +294,18 @@ class BulkCopyIn:
         await self._row_by_row()
 
     async def _blame(self, load: _Load) -> None:
-        """Insert two rows with one key: the second one is the error."""
-        load.defaults.give_back_all()  # or a sequence might end first
+        """Replay the two rows with the same key, so that the second one raises the error."""
+        load.defaults.give_back_all()  # otherwise a sequence might be exhausted first
         for row in load.twice:
             line, number = await load.line_of(row, self._into)
             self._by_rows.go_on(number, row)
             await self._by_rows.feed(line)
             await self._by_rows.finish()
-        raise serialization_failure()  # two keys with one hash, which is not to be expected in a lifetime
+        raise serialization_failure()  # two different keys had the same hash, which is extremely unlikely
 
 
 class _Load:
-    """Rows on their way into the new storage of a table."""
+    """A load of rows, as files, into new storage for a table."""
 
     def __init__(self, ddl: Ddl, work: Work, old: Table, new: Table, defaults: Defaults, usage: Usage) -> None:
         self._usage = usage
@@ -312,12 +317,12 @@ class _Load:
         self._adder = Adder(work, self._writer.ingest)
         self.rows = 0
         self.lines = 0
-        """Lines of the stream before those that are left."""
+        """The number of lines that the worker has consumed."""
         self.twice: Sequence[int] = ()
-        """The numbers of two rows with one key."""
+        """The row numbers of two rows with the same key."""
 
     async def take(self, data: bytes, *, final: bool) -> bytes | None:
-        """Store rows. What is returned is left for somebody else, with all that follows."""
+        """Store rows. Returns any input that the worker could not handle, which the caller takes over from there on."""
         numbers = await self.defaults.allocate(await self._work.call("read", data, final, kind=int))
         found: Progress = await self._work.call("gather", numbers, kind=Progress)
         left = found.left or None
@@ -333,7 +338,7 @@ class _Load:
         return left
 
     async def line_of(self, row: int, into: Insertion) -> tuple[bytes, int]:
-        """The line or tuple of a row, and how many are before it."""
+        """Return the line or tuple of a row, and the number of lines or tuples before it."""
         before, data, place = await self._work.call("line_of", row, kind=tuple[int, bytes, int])
         if into.form.binary:
             return tuple_at(data, len(into.columns), place), before + place
@@ -344,14 +349,14 @@ class _Load:
         )
 
     async def all_lines(self) -> AsyncIterator[bytes]:
-        """All that was loaded, as it came."""
+        """Yield all loaded input, as it was received."""
         number = 0
         while data := await self._work.call("sent", number, kind=bytes):
             yield data
             number += 1
 
     async def finish(self) -> bool:
-        """Let the table have the rows once the transaction commits. False: others use it, or have written to it."""
+        """Switch the table to the new storage at commit. Returns False if others are using it or have written to it."""
         ddl, rows = self._ddl, self.rows
         if not rows:
             return True
@@ -367,11 +372,11 @@ class _Load:
             await ddl.put(self._new)
         note_storages(ddl, catalog, loaded=True)
         self._usage.of(self._new.id).inserted += rows
-        ddl.transaction.begin_statement()  # later ones see the rows
+        ddl.transaction.begin_statement()  # later statements see the rows
         return True
 
     async def _alone(self) -> bool:
-        """Whether the table is locked now, and still the one without rows that it was."""
+        """Lock the table exclusively, and return whether that succeeded and it is still unchanged and empty."""
         ddl, old, mode = self._ddl, self._old, TableLockMode.ACCESS_EXCLUSIVE
         try:
             await ddl.store.locks.acquire(ddl.ctx.lock_owner, old.id, mode, timeout_ms=LOCK_MS, optional=True)
@@ -381,12 +386,12 @@ class _Load:
         return ddl.catalog.table_by_id(old.id) == old and not await has_rows(ddl, old)
 
     async def close(self) -> None:
-        """Let the worker go."""
+        """Release the worker."""
         await self._work.close()
 
 
 def _with_line_end(form: CopyFormat, pieces: list[bytes]) -> CopyFormat | None:
-    """The format with the end of the first line; None where the pieces do not tell it, or it has no newline."""
+    """Return the format with the first line's terminator, or None if that is not known yet or has no newline."""
     reader = LineReader(form)
     for piece in pieces:
         for start in range(0, len(piece), PIECE_BYTES):
@@ -397,13 +402,13 @@ def _with_line_end(form: CopyFormat, pieces: list[bytes]) -> CopyFormat | None:
 
 
 def _is_private(ddl: Ddl, table: Table) -> bool:
-    """Whether nobody else can name the table's rows: it was made or truncated in this transaction."""
+    """Whether the table's storage is invisible to others, because this transaction created or truncated it."""
     known = ddl.store.current(ddl.catalog.database.name).table_by_id(table.id)
     return known is None or known.storage_id != table.storage_id
 
 
 async def _was_truncated(ddl: Ddl, table: Table) -> bool:
-    """Whether the table is as after a TRUNCATE in this transaction that found nothing to remove."""
+    """Whether the table is in the state left by a TRUNCATE in this transaction that had nothing to remove."""
     return not ddl.admits_writers(table) and await is_as_truncated(ddl, table)
 
 
@@ -419,7 +424,7 @@ async def _takes_files(session: SessionState, into: Insertion) -> bool:
 
 
 def _is_unread(session: SessionState, into: Insertion) -> bool:
-    """Whether nothing reads the new rows before they are committed: no rule of the table, and no other statement."""
+    """Whether nothing can read the new rows before they commit: no table constraint and no other statement."""
     transaction = into.context.transaction
     assert transaction is not None, "an INSERT has one"
     return (
@@ -433,7 +438,10 @@ def _is_unread(session: SessionState, into: Insertion) -> bool:
 
 
 def _usable_labels(session: SessionState, enum: Enum) -> dict[str, float]:
-    """The labels that the session accepts as input. A line with any other one goes by rows, and gets its error."""
+    """Return the labels that the session accepts as input.
+
+    Any other label falls back to rows, which raise its error.
+    """
     catalog, found = session.catalog_functions(), {}
     for label in each(enum.labels):
         with suppress(QueryError):

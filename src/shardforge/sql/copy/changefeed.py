@@ -1,16 +1,18 @@
-"""COPY table TO STDOUT (CHANGEFEED): the table's changes in commit order, until the client or `until` ends it.
+"""Implements COPY table TO STDOUT (CHANGEFEED), which streams a table's changes in commit order.
 
-    timestamp   when it was committed (microseconds since 1970, from the oracle)
-    event       insert, update, delete; initial: a row that was there at the start; resolved
-    before      the row as JSON, as it was
-    after       the row as JSON, as it is
+The feed has these columns:
 
-The event `resolved` says that no change at or below its timestamp is still to come, and the option RESOLVED says how
-many seconds lie between two of them. The feed begins after the timestamp CURSOR, or now, and ends at the timestamp
-UNTIL. With INITIAL_SCAN it first sends the rows that exist.
+    timestamp   the commit timestamp (microseconds since 1970, from the oracle)
+    event       insert, update, delete, initial (a row that existed at the start), or resolved
+    before      the old row as JSON
+    after       the new row as JSON
 
-Like any COPY TO, it holds ACCESS SHARE on its table. Writers go on, and changes of the table's definition wait.
-It ends with an error when its user loses a right, or its name comes to mean another table (`feed_guard`).
+A `resolved` event guarantees that no further change at or below its timestamp will be sent. The option RESOLVED sets
+the interval between them in seconds. The feed starts after the timestamp CURSOR, or now, and ends at the timestamp
+UNTIL or when the client ends it. With INITIAL_SCAN it first sends the existing rows.
+
+Like any COPY TO, it holds ACCESS SHARE on its table, which blocks changes to the table's definition but not writers. It
+fails if its user loses a privilege, or if its name starts referring to another table (`feed_guard`).
 """
 
 from __future__ import annotations
@@ -108,19 +110,19 @@ def _timestamp(given: dict[str, Node | None], name: str) -> Timestamp | None:
             return Timestamp(int(text))
         case {"Integer": value}:
             return Timestamp(value.get("ival", 0))
-    raise QueryError(f"{name.upper()} requires a timestamp as a change feed tells it", "22023")
+    raise QueryError(f"{name.upper()} requires a timestamp as reported by a change feed", "22023")
 
 
 async def open_feed(session: SessionState, node: Node, options: Options) -> Outcome:
-    """Open a change feed, and return its rows as an outcome. Without a cursor, it begins during this call."""
+    """Open a change feed, and return its rows as an outcome. Without a cursor, it starts during this call."""
     relation = node.get("relation")
     if relation is None or node.get("is_from") or node.get("attlist"):
         raise unsupported("a change feed of anything but a whole table")
     if session.instance.is_stale:
-        raise unsupported("a change feed on a node that no majority leads")
+        raise unsupported("a change feed in a session with stale reads")
     await lock_relation(session, relation.get("schemaname"), relation["relname"], TableLockMode.ACCESS_SHARE)
     table = followed_table(session, relation)
-    session.statement_context()  # values are written with the present labels of enums
+    session.statement_context()  # print values with the current enum labels
     if options.cursor is not None:
         await session.coordinator.past(options.cursor, await session.coordinator.oracle.next())
         if session.instance.catalog.redefined.get(table.id, 0) > options.cursor:
@@ -139,7 +141,7 @@ async def _rows(session: SessionState, relation: Node, table: Table, options: Op
         feed = await Feed.open(coordinator, space, session.instance.spill, options.cursor)
         stack.callback(feed.close)
         guard = await FeedGuard.open(session, relation, table, feed, stack)
-        yield []  # `open_feed` takes this batch, so the feed is open before the client is answered
+        yield []  # `open_feed` consumes this batch, so the feed is open before the client gets a response
         if options.initial_scan:
             async with aclosing(rows_at(coordinator, space, feed.position)) as chunks:
                 async for chunk in chunks:
@@ -168,7 +170,7 @@ def _event(before: bytes | None, after: bytes | None) -> str:
 
 
 class _Writer:
-    """Turns a stored row into a JSON object, with the table's columns in their order."""
+    """Converts a stored row to a JSON object, with the table's columns in order."""
 
     def __init__(self, settings: Settings, table: Table) -> None:
         self._decode = row_codec(table).decode

@@ -1,4 +1,4 @@
-"""COPY in the formats of Arrow and Parquet: results as typed columns, and rows from such files."""
+"""Implements COPY in the Arrow and Parquet formats: writes results as typed columns, and loads such files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from shardforge.sql.session.settings.values import Settings
 
 
 class ColumnsOut:
-    """COPY TO STDOUT as Arrow or Parquet. If the columnar copy answers, its columns are never turned into rows."""
+    """COPY TO STDOUT as Arrow or Parquet. Results of the columnar engine are never converted to rows."""
 
     binary = True
 
@@ -48,7 +48,7 @@ class ColumnsOut:
         ]
         self._form = form
         self._count = 0
-        if context.large is not None and columnar is not None:  # the query has not asked the engine yet
+        if context.large is not None and columnar is not None:  # the query has not called the engine yet
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 
     async def pieces(self) -> AsyncGenerator[bytes]:
@@ -94,7 +94,7 @@ class ColumnsOut:
 
 
 def _pieces(rows: Sequence[Row]) -> Iterator[tuple[Sequence[Row], int]]:
-    """Rows in pieces of at most BATCH_BYTES, each with its size. A larger row is a piece of its own."""
+    """Split rows into pieces of at most BATCH_BYTES, each with its size. A larger row is a piece by itself."""
     size = size_of_rows(rows)
     if size > BATCH_BYTES and len(rows) > 1:
         middle = len(rows) // 2
@@ -105,14 +105,14 @@ def _pieces(rows: Sequence[Row]) -> Iterator[tuple[Sequence[Row], int]]:
 
 
 class ColumnsIn:
-    """COPY FROM STDIN as Arrow or Parquet. It collects the whole file on disk, and then loads its rows as CSV."""
+    """COPY FROM STDIN as Arrow or Parquet. It spools the whole file to disk, and then loads its rows as CSV."""
 
     binary = True
 
     def __init__(
         self, stream: CopyInStream, context: ExecContext, table: Table, columns: Sequence[Column], form: str
     ) -> None:
-        """`stream` is the COPY that takes the rows as CSV."""
+        """`stream` is the underlying COPY, which receives the rows as CSV."""
         self.columns = len(columns)
         self._stream = stream
         self._table = table.name
@@ -122,11 +122,11 @@ class ColumnsIn:
 
     @property
     def rows(self) -> int:
-        """How many rows have arrived so far."""
+        """The number of rows received so far."""
         return self._stream.rows
 
     async def feed(self, data: bytes) -> None:
-        """Take the next piece of the file."""
+        """Consume the next piece of the file."""
         self._file.write(data)
 
     async def finish(self) -> str:
@@ -142,17 +142,20 @@ class ColumnsIn:
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
                 await self._stream.feed(on_thread(as_csv, batch, places))
-            if file.lacks_end:  # the format allows that, but it is also all that shows a cut between two batches
+            if file.lacks_end:  # the format allows that, but it is the only sign of truncation between batches
                 hint = "Close the stream's writer, or use shardforge import --append --accept truncation."
                 raise QueryError("the Arrow stream has no end marker, so rows may be missing", "22P04", hint=hint)
         return await self._stream.finish()
 
     async def close(self) -> None:
-        """Close the COPY that takes the rows."""
+        """Close the underlying COPY."""
         await self._stream.close()
 
     def _match_columns(self, schema: pa.Schema) -> list[tuple[int, TextsOf]]:
-        """Find each column in the file by its name. Return its place, and the function that turns it into texts."""
+        """Match the columns to the file's by name.
+
+        Returns each one's index and the function that converts it to text.
+        """
         names, wanted = schema.names, [column.name for column in self._columns]
         for name in names:
             if name not in wanted:
@@ -162,7 +165,7 @@ class ColumnsIn:
                 raise QueryError(f'the file has several columns "{name}"', "22P04")
         for name in wanted:
             if name not in names:
-                hint = f"Name the columns that it has: COPY {self._table} ({', '.join(names)})."
+                hint = f"List the file's columns: COPY {self._table} ({', '.join(names)})."
                 raise QueryError(f'the file has no column "{name}"', "22P04", hint=hint)
         places = []
         for column in self._columns:

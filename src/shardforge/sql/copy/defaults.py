@@ -1,7 +1,7 @@
-"""The defaults of the columns that a large COPY does not name. The INSERT's own expressions compute them.
+"""Computes the defaults of the columns that a bulk COPY omits, using the INSERT's own expressions.
 
-Only two kinds need no evaluation for each row: a value that is the same throughout a statement, and exactly the next
-value of a sequence. With any other default the COPY goes row by row.
+Only two kinds of default can avoid per-row evaluation: a value that is constant throughout the statement, and a plain
+nextval of a sequence. With any other default, the COPY falls back to the row-by-row path.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from shardforge.sql.session.state import SessionState
 
 _NEXTVAL: Final = 1574
 _NARROWING: Final = (480, 714)
-"""The oids of the casts from bigint to integer and to smallint. A worker checks that each number fits its column."""
+"""The oids of the casts from bigint to integer and to smallint. The worker checks that each number is in range."""
 _NO_NUMBER: Final = ("2200H", "22003")
-"""The sequence is used up, or its value does not fit the column."""
+"""The errors for an exhausted sequence, and for a value that is out of range for the column."""
 
 
 class _Serial(NamedTuple):
@@ -38,7 +38,7 @@ class _Range(NamedTuple):
 
 
 class Defaults:
-    """The defaults of one COPY, a block of rows at a time."""
+    """Supplies the defaults of one COPY, one block of rows at a time."""
 
     def __init__(self, session: SessionState, constants: dict[int, Any], serials: list[_Serial]) -> None:
         self.constants = constants
@@ -49,15 +49,16 @@ class Defaults:
         self._blocks: list[list[_Range]] = []
 
     async def allocate(self, rows: int) -> Numbers:
-        """Take the sequences' values for the next block.
+        """Allocate the sequence values for the next block.
 
-        Where a sequence ends, there are too few. The block then goes row by row, so that the earliest error is raised.
+        If a sequence is exhausted, too few values are returned. The block then falls back to the row-by-row path, so
+        that the earliest error is raised.
         """
         block: list[_Range] = []
         self._blocks.append(block)
         try:
             for _, sequence, evaluate in self._serials if rows else ():
-                block.append(_Range(sequence, evaluate(), 1))  # this makes all checks of nextval, and sets lastval
+                block.append(_Range(sequence, evaluate(), 1))  # runs all of nextval's checks, and sets lastval
                 await self._state.user.locked(sequence.id, partial(self._allocate, rows - 1, block))
         except QueryError as error:
             if error.sqlstate not in _NO_NUMBER:
@@ -75,32 +76,33 @@ class Defaults:
             count -= length
 
     def give_back_last(self) -> None:
-        """Give back the values of the last block, whose rows will get theirs one by one."""
-        for sequence, first, length in reversed(self._blocks.pop()):  # a sequence takes back only its latest values
+        """Return the last block's values to their sequences, because its rows will allocate them one by one."""
+        for sequence, first, length in reversed(self._blocks.pop()):  # only the latest values can be returned
             self._store.give_back(sequence, first, length)
 
     def give_back_all(self) -> None:
-        """Give back the values of all blocks."""
+        """Return the values of all blocks to their sequences."""
         while self._blocks:
             self.give_back_last()
 
 
 async def defaults_of(session: SessionState, rows: CopyIn) -> Defaults | None:
-    """Begin the COPY's statement and return its defaults, or None if each row has to compute its own."""
+    """Begin the COPY's statement and return its defaults, or None if they must be evaluated per row."""
     await rows.begin()
     constants: dict[int, Any] = {}
     serials: dict[int, _Serial] = {}
     for column, expression, evaluate in rows.copied.defaults():
         if may_wait(expression):
             sequence = _sequence_of(session, expression)
-            # Two columns of one sequence take turns. A key that a cycle repeats could not be made again for its error.
+            # Two columns that share a sequence must alternate. With a cycling sequence, a duplicate key could not be
+            # reproduced to report its error.
             if sequence is None or sequence.id in serials or sequence.cycle:
                 return None
             serials[sequence.id] = _Serial(column, sequence, evaluate)
             continue
         try:
             constants[column] = evaluate()
-        except QueryError:  # the first row raises it, unless that row has an earlier error
+        except QueryError:  # the first row will raise it, unless that row has an earlier error
             return None
     return Defaults(session, constants, list(serials.values()))
 

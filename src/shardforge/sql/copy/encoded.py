@@ -1,10 +1,10 @@
-"""COPY FROM STDIN into a table that has rows, or checks that look beyond one row. A worker encodes the lines.
+"""Runs a bulk COPY FROM STDIN into a table that already has rows, or has checks that involve other rows.
 
-The transaction writes the rows that the worker has encoded, and does all that it would do for an INSERT: locks, unique
-keys, foreign keys, conditions and triggers. Meanwhile the worker reads the next lines.
+A worker parses and encodes the lines. The transaction writes the encoded rows, and does everything that it would do for
+an INSERT: locks, unique keys, foreign keys, conditions and triggers. Meanwhile the worker reads the next lines.
 
 If nothing reads the rows before they are committed, then after the first block the transaction only locks their keys.
-The worker keeps the rows, and makes files of them when the transaction commits (`txn.bulk.loaded`).
+The worker keeps the rows, and writes them as files when the transaction commits (`txn.bulk.loaded`).
 """
 
 from __future__ import annotations
@@ -39,33 +39,34 @@ class EncodedRows:
     ) -> None:
         """`rows` inserts the rows, and has already read `lines` lines.
 
-        `unread` says that nothing reads the rows before they are committed.
+        `unread` means that nothing reads the rows before they are committed.
         """
         self._work = work
         self._into = rows
         self._defaults = defaults
         self._lines = lines
-        """How many lines the worker has not read, and so has not counted."""
+        """The number of lines that bypassed the worker, and so are missing from its line numbers."""
         self._row_numbers = row_numbers
         self._storage = storage_number(sent.table)
         self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._unread = unread
         self._begun = False
         self.kept = False
-        """Whether the worker has rows for the transaction's commit."""
+        """Whether the worker is keeping rows for the transaction's commit."""
         self._source = Source(work.write, work.blocking)
         self._writing: asyncio.Task[None] | None = None
         self._ended = False
 
     @property
     def rows(self) -> int:
-        """How many rows are stored."""
+        """The number of rows stored so far."""
         return self._into.rows
 
     async def take(self, data: bytes, *, final: bool) -> bytes | None:
-        """Have the worker read the next bytes, and begin to store their rows.
+        """Send the next bytes to the worker, and start storing their rows.
 
-        If the worker gives up, return the bytes that it has left. The caller feeds them, and all later ones, to `rows`.
+        If the worker gives up, this returns the bytes that it did not process. The caller must feed them, and all later
+        input, to `rows`.
         """
         if self._ended:
             return None
@@ -73,7 +74,7 @@ class EncodedRows:
         numbers = await self._defaults.allocate(count)
         if self._numbered and count:
             numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, count), 1, count)]
-        keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
+        keep = self.kept or (self._unread and self._begun and not final)  # a small last block is written normally
         keep = keep and self._into.may_load
         encoded: Encoded = await self._work.call("encode", numbers, keep, kind=Encoded)
         await self.stored()
@@ -89,9 +90,9 @@ class EncodedRows:
         return None
 
     async def _read_by_rows(self, encoded: Encoded) -> None:
-        """Insert, row by row, a block that the worker is not sure of.
+        """Insert, row by row, a block that the worker could not handle.
 
-        The values that were allocated in advance are given up first, so that rows get theirs in the order of the lines.
+        The preallocated values are released first, so that rows receive theirs in line order.
         """
         self._defaults.give_back_last()
         self._row_numbers.forget_rowids(self._storage)

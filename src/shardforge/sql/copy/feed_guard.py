@@ -1,9 +1,10 @@
-"""Keeps a change feed to one table, and to the times at which its user may read that table.
+"""Ensures that a change feed stays on one table, and covers only times at which its user may read that table.
 
-The table's lock keeps only DDL on that table away. REVOKE, changes of roles and a renamed schema pass it. So a guard
-follows the catalog's log beside the rows, and checks each catalog that was valid from the feed's cursor on.
+The table lock blocks only DDL on that table. It does not block REVOKE, role changes or renaming the schema. The guard
+therefore follows the catalog log alongside the rows, and checks every catalog version from the feed's cursor onward.
 
-Invariant: a feed passes a timestamp only after the guard has. So a cursor's name meant the feed's table at the cursor.
+Invariant: a feed advances past a timestamp only after the guard has. So for any cursor that the feed has emitted, the
+name referred to the feed's table at that timestamp.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ RESTART_HINT = "Restart the feed with INITIAL_SCAN."
 
 
 def followed_table(session: SessionState, relation: Node) -> Table:
-    """Return the table that a name means now, if the user may follow it. Raises: 42P01, 42501, 0A000."""
+    """Resolve a name to a table that the user may open a change feed on. Raises: 42P01, 42501, 0A000."""
     table = session.catalog.table(relation.get("schemaname"), relation["relname"], session.search_path)
     _require_readable(session, table)
     if table.partitioning is not None:
         raise unsupported("a change feed of a partitioned table", hint="Follow each of its partitions.")
     committed = session.instance.catalog.current(session.database).table_by_id(table.id)
-    if committed not in (None, table):  # others have committed their rows to that storage, by that definition
+    if committed not in (None, table):  # others commit their rows with the committed definition and storage
         raise unsupported("a change feed of a table that this transaction has altered", hint="Commit first.")
     return table
 
@@ -51,11 +52,11 @@ def _require_readable(session: SessionState, table: Table) -> None:
             access.check((Need("n", table.schema_id, "U"),))
         access.require(table, "r")
         if limited_by(session.catalog, table, access.role) is not None:
-            raise unsupported("a change feed of a table whose policies hold for the user")
+            raise unsupported("a change feed of a table whose policies apply to the user")
 
 
 class _LogKeys:
-    """The `Keys` of the catalog's log. Each commit of definitions writes one of them."""
+    """The `Keys` of the catalog log. Every DDL commit writes one of them."""
 
     def whole(self) -> list[Bounds]:
         return [(journal.LOG_PREFIX, prefix_end(journal.LOG_PREFIX))]
@@ -68,7 +69,7 @@ class _LogKeys:
 
 
 class FeedGuard:
-    """The checks of one running feed."""
+    """Runs the privilege and name checks of one feed."""
 
     def __init__(self, session: SessionState, relation: Node, table: Table, log: Feed, then: CatalogSnapshot) -> None:
         self._session = session
@@ -78,13 +79,13 @@ class FeedGuard:
         self._then = then
         """The catalog at the position of `_log`."""
         self._checked = 0
-        """The version of the last present catalog that has passed."""
-        # No grant on a column covers the attnum 0, so this takes SELECT on the whole table.
+        """The version of the current catalog that last passed the checks."""
+        # No column grant covers attnum 0, so this requires SELECT on the whole table.
         self._needs = (Need("r", table.id, "r", frozenset({0})),)
 
     @classmethod
     async def open(cls, session: SessionState, relation: Node, table: Table, feed: Feed, stack: ExitStack) -> FeedGuard:
-        """Check the position at which a feed begins. The guard ends with `stack`. Raises: 42501, 0A000."""
+        """Create a guard and check the feed's start position. `stack` closes the guard. Raises: 42501, 0A000."""
         store = session.instance.catalog
         log = await Feed.open(session.coordinator, _LogKeys(), session.instance.spill, feed.position)
         stack.callback(log.close)
@@ -103,7 +104,7 @@ class FeedGuard:
         return guard
 
     async def advance(self, until: Timestamp) -> None:
-        """Check every catalog up to an allocated timestamp, and the present one. Raises: 42501, 0A000."""
+        """Check every catalog version up to an allocated timestamp, and the current one. Raises: 42501, 0A000."""
         async for batch in changes(self._log, until):
             for change in batch:
                 revision = await run_preemptible(journal.entry_of, change.after)
@@ -115,7 +116,7 @@ class FeedGuard:
         self.check_present()
 
     def check_present(self) -> None:
-        """Raise 42501 if the user has lost a right, and 0A000 if the name no longer means the table."""
+        """Raise 42501 if the user has lost a privilege, and 0A000 if the name no longer refers to the table."""
         session = self._session
         catalog = session.catalog
         if catalog.definitions_version == self._checked:
@@ -133,11 +134,11 @@ class FeedGuard:
             rights.require(reader, self._needs, (), present, self._then, is_past=True)
 
     def _check_former_name(self) -> None:
-        """Refuse a cursor at which the name meant another table. If it meant none, the table was renamed or moved."""
+        """Reject a cursor at which the name referred to another table. If to none, the table was renamed or moved."""
         session, then = self._session, self._then
         paths = [names_of(then, session.settings, session.process_id).path]
         before, now = self._default_path(then), self._default_path(session.catalog)
-        if before != now and session.settings.search_path == now:  # the consumer has probably used the former default
+        if before != now and session.settings.search_path == now:  # the consumer probably used the old default
             paths.append(names_of(then, session.settings, session.process_id, before).path)
         for path in paths:
             found = self._named(then, path)
@@ -145,7 +146,7 @@ class FeedGuard:
                 raise self._other_table()
 
     def _default_path(self, catalog: CatalogSnapshot) -> str:
-        """The search_path with which a session of this login begins, by ALTER ROLE and ALTER DATABASE."""
+        """Return the search_path that a new session of this login gets from ALTER ROLE and ALTER DATABASE."""
         defaults = session_defaults(catalog.database, self._session.settings.login(catalog))
         return (defaults_of(self._session.instance.live) | defaults).get(
             "search_path", PARAMETERS["search_path"].default

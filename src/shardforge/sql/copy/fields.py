@@ -60,7 +60,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
 
 
 def _unescaped(line: str, start: int, end: int) -> str:
-    """Return the value of the field between two places of the line."""
+    """Return the unescaped value of the field between two offsets of the line."""
     if end - start <= sliced.PIECE:
         raw = line[start:end]
         return unescaped(raw) if "\\" in raw else raw
@@ -89,7 +89,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
         return body.replace(quote + quote, quote) if escape == quote else escaped.sub(r"\1", body)
 
     def careful(line: str) -> list[tuple[str, bool]]:
-        """Split a line in which quotes may stand anywhere in a field. Return (text, was quoted) for each field."""
+        """Split a line in which quotes may appear anywhere in a field. Returns (text, was quoted) for each field."""
         fields: list[tuple[str, bool]] = []
         at = 0
         while True:
@@ -108,7 +108,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             at += 1
 
     def careful_long(line: str) -> list[tuple[str, bool]]:
-        """Do as `careful` does, and yield to other statements after each portion."""
+        """Like `careful`, but yields to other statements after each portion."""
         fields: list[tuple[str, bool]] = []
         at = 0
         while True:
@@ -147,7 +147,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
         return with_nulls(found)
 
     def with_nulls(found: list[tuple[str, bool]]) -> list[Field]:
-        """Turn the fields that stand for NULL into None, as FORCE_NULL and FORCE_NOT_NULL demand."""
+        """Replace the fields that represent NULL with None, honoring FORCE_NULL and FORCE_NOT_NULL."""
         return [
             None if text == null and (i in form.force_null if quoted else i not in force_not_null) else text
             for i, (text, quoted) in enumerate(found)

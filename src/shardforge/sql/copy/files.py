@@ -1,4 +1,4 @@
-"""COPY with files of the node that runs the statement."""
+"""Implements COPY to and from files on the node that runs the statement."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Outcome
 from shardforge.storage.private_files import open_private
 
 PIECE: Final = 1 << 18
-"""The number of bytes that are read at once."""
+"""The number of bytes per read."""
 _READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
-"""Roles whose members may use files and programs of the server."""
+"""The oids of the roles whose members may use the server's files and programs."""
 _STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirectoryError: "42809"}
 
 
 def check(access: Access | None, *, program: bool, reads: bool) -> None:
-    """Raise 42501 unless the user may use the server's files or programs. A program then raises 0A000."""
+    """Raise 42501 unless the user may use the server's files or programs. A program then raises 0A000 anyway."""
     if program:
         role, name, what = _EXECUTERS, "pg_execute_server_program", "to or from an external program"
     elif reads:
@@ -44,7 +44,7 @@ def opened_to_read(path: str) -> IO[bytes]:
 
 
 def opened_to_write(path: str) -> IO[bytes]:
-    """Open the file of a COPY TO, and empty it. Raises: 42602, 58P01, 42501, 42809."""
+    """Open and truncate the file of a COPY TO. Raises: 42602, 58P01, 42501, 42809."""
     if not Path(path).is_absolute():
         raise QueryError("relative path not allowed for COPY to file", "42602")
     return _opened(path, "writing", "COPY TO", "write", lambda: open(path, "wb", opener=open_private))
@@ -90,7 +90,7 @@ def _write(file: IO[bytes], piece: bytes | list[bytes]) -> None:
 
 
 def _file_call[T](failure: str, function: Callable[..., T], *args: Any) -> T:
-    """Call a function of a file on a thread, and turn its OSError into an error that begins with `failure`."""
+    """Run a file operation on a thread, and convert an OSError to an error whose message starts with `failure`."""
     try:
         return on_thread(function, *args)
     except OSError as error:

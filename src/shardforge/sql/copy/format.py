@@ -1,4 +1,4 @@
-"""The options of one COPY, and the writing of rows as lines of text or CSV. PURE.
+"""Defines `CopyFormat`, the options of one COPY, and writes rows as text or CSV lines. PURE.
 
 Source: PostgreSQL 15, COPY, "File Formats".
 """
@@ -17,11 +17,11 @@ _TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "
 
 Field = str | None
 DEFAULT_FIELD: Final = "\0"
-"""The field that a reader returns for the DEFAULT marker. No text can have this character."""
+"""The field that a reader returns for the DEFAULT marker. No text value can contain this character."""
 
 
 class OnError(NamedTuple):
-    """ON_ERROR ignore, with its REJECT_LIMIT (0: none) and LOG_VERBOSITY."""
+    """ON_ERROR ignore, with its REJECT_LIMIT (0 for no limit) and LOG_VERBOSITY."""
 
     limit: int
     verbosity: str
@@ -32,9 +32,9 @@ class CopyFormat:
     """The options of one COPY."""
 
     binary: bool = False
-    """Whether the format is binary. `copy.binary` then reads and writes it, and the options of text do not count."""
+    """Whether the format is binary. `copy.binary` then handles it, and the text options are ignored."""
     columns: str = ""
-    """Either "arrow" or "parquet", or empty. `copy.columns` handles these, without the options of text."""
+    """"arrow", "parquet", or empty. `copy.columns` handles these formats, and ignores the text options."""
     csv: bool = False
     delimiter: str = "\t"
     null: str = "\\N"
@@ -43,27 +43,27 @@ class CopyFormat:
     quote: str = '"'
     escape: str = '"'
     force_quote: frozenset[int] | None = frozenset()
-    """The columns that are always quoted. None stands for all."""
+    """The columns that are always quoted, or None for all."""
     force_not_null: frozenset[int] = frozenset()
     force_null: frozenset[int] = frozenset()
     encoding: str = UTF8
     line_end: str = ""
-    """How the lines of a COPY FROM end, where that is known before they are read."""
+    """The line terminator of a COPY FROM, if it is known before the lines are read."""
     tuples_only: bool = False
     """Whether the header of a binary COPY FROM has been read already."""
     default: str | None = None
-    """The marker of a field that gets the default of its column."""
+    """The marker for a field that takes its column's default."""
     on_error: OnError | None = None
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")
-"""The format into which the rows of Arrow and Parquet files are turned, in order to be loaded."""
+"""The intermediate format through which the rows of Arrow and Parquet files are loaded."""
 
 LineWriter = Callable[[Sequence[Field]], str]
 
 
 class LargeFieldError(Exception):
-    """A field is too long to be written in one step. The caller then uses `large_line`."""
+    """A field is too long to write without yielding. The caller then uses `large_line`."""
 
 
 def line_writer(form: CopyFormat) -> LineWriter:
@@ -106,7 +106,7 @@ def text_escapes(form: CopyFormat) -> dict[int, str]:
 
 
 def large_line(fields: Sequence[Field], form: CopyFormat) -> list[bytes]:
-    """Return the line of a row with long fields, in parts, as bytes of the client's character set."""
+    """Return the line of a row with long fields, in parts, encoded in the client's character set."""
     found: list[bytes] = []
     for part in _large_parts(fields, form):
         found.append(encode(part, form.encoding))
@@ -153,6 +153,6 @@ def _is_quoted(field: str, offset: int, form: CopyFormat, *, alone: bool) -> boo
 
 
 def _doubled(text: str, form: CopyFormat) -> str:
-    """Escape the quotes and escape characters of a text that will stand between quotes."""
+    """Escape the quote and escape characters in a text that will be quoted."""
     body = text.replace(form.escape, form.escape * 2) if form.escape != form.quote else text
     return body.replace(form.quote, form.escape + form.quote)

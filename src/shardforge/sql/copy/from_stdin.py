@@ -1,4 +1,4 @@
-"""COPY FROM STDIN: what the client sends becomes rows, under the rules of an INSERT."""
+"""Implements the row-by-row path of COPY FROM STDIN, which parses the client's data and inserts it as INSERT does."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from shardforge.txn.bulk.loaded import Source
 
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 2000, small=3)
 BATCH_BYTES = 4 * 1024 * 1024
-"""Rows are inserted once `BATCH_ROWS` of them are held, or this number of the client's bytes."""
+"""Buffered rows are inserted once there are `BATCH_ROWS` of them, or this many bytes of input."""
 PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 64 * 1024, small=50)
-"""The number of bytes that are read between two yields."""
+"""The number of bytes to parse between two yields."""
 SHOWN_BYTES = 100
-"""Longer lines and values are cut in messages."""
+"""Longer lines and values are truncated in messages."""
 
 Item = Any
 """A line, or the fields of a binary record."""
@@ -40,7 +40,7 @@ Reader = Callable[[Any], Any]
 
 
 class Insertion(NamedTuple):
-    """An INSERT that takes the rows of a COPY."""
+    """The INSERT that stores the rows of a COPY."""
 
     context: ExecContext
     executable: Executable
@@ -48,11 +48,11 @@ class Insertion(NamedTuple):
     columns: Sequence[Column]
     form: CopyFormat
     alone: bool
-    """Whether no other statement came with the COPY."""
+    """Whether the COPY was the only statement in its query string."""
 
 
 class CopyIn:
-    """One COPY FROM STDIN that reads its lines itself, turns them into rows, and inserts these in batches."""
+    """One COPY FROM STDIN that parses its lines in the session, and inserts the rows in batches."""
 
     def __init__(self, into: Insertion, skipped: SkippedRows | None = None) -> None:
         context, executable, table, columns, form, _ = into
@@ -79,30 +79,33 @@ class CopyIn:
             attnum: compile_expression(value, {root.change.row[attnum]: 0})
             for attnum, value in (root.change.domains if skipped else ())
         }
-        """The checks of the columns' domains, if a row that fails one is to be left out."""
+        """The domain checks of the columns, if a row that fails one should be skipped."""
         self._skipped_places: list[int] = []
-        """The places in `_held` of the lines that were left out."""
+        """The indexes in `_held` of the lines that were skipped."""
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
         self._held: list[Item] = []
-        """The input that `_rows` were made of, for error messages."""
+        """The input that `_rows` were parsed from, for error messages."""
         self._held_bytes = 0
         self._line = 0
-        """The number of lines that came before those in `_held`."""
+        """The number of lines that precede those in `_held`."""
         self._count = 0
 
     @property
     def rows(self) -> int:
-        """How many rows have arrived so far."""
+        """The number of rows received so far."""
         return self._count + len(self._rows)
 
     @property
     def lines(self) -> int:
-        """How many lines the inserted rows have taken, with the header."""
+        """The number of lines consumed by the inserted rows, including the header."""
         return self._line
 
     async def begin(self) -> None:
-        """Fire the statement's BEFORE triggers, once. They may change the settings by which values are read."""
+        """Fire the statement's BEFORE triggers, once.
+
+        They may change the settings that affect how values are parsed.
+        """
         if not self._is_begun:
             self._is_begun = True
             await self.copied.begin()
@@ -110,7 +113,7 @@ class CopyIn:
             self._readers = [value_reader(column, self._form, settings) for column in self._columns]
 
     async def feed(self, data: bytes) -> None:
-        """Take the next piece of the stream."""
+        """Consume the next piece of the stream."""
         await self.begin()
         for start in range(0, len(data), PIECE_BYTES):
             if start:
@@ -130,7 +133,7 @@ class CopyIn:
         self._header_due = self._header_due and not lines
 
     async def insert(self, encoded: Encoded, source: Source) -> None:
-        """Insert rows that a worker has encoded. If the worker keeps them, `source` makes their files later."""
+        """Insert rows that a worker has encoded. If the worker keeps them, `source` writes their files later."""
         blame = partial(self._blame_line, encoded.data)
         self._count += await self.copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
 
@@ -140,14 +143,14 @@ class CopyIn:
         self._blame(offset, error)
 
     async def flush(self) -> bool:
-        """Insert the rows that are held. Return False if the end-of-data marker has been read."""
+        """Insert the buffered rows. Returns False if the end-of-data marker has been read."""
         if isinstance(self._stream, BinaryReader):
             await self._take(self._stream.read())
         await self._flush()
         return not (isinstance(self._stream, LineReader) and self._stream.ended)
 
     async def close(self) -> None:
-        """Do nothing, because the transaction holds all that this COPY has made."""
+        """Do nothing, because the transaction owns everything that this COPY has created."""
 
     async def finish(self) -> str:
         """Insert the remaining rows, and return the command tag."""
@@ -179,13 +182,13 @@ class CopyIn:
             await self._flush()
 
     def _with_line_number(self, failure: QueryError) -> QueryError:
-        """Add the line's number to an error of the stream, which comes after the lines that are held."""
+        """Add the line number to a stream error, which follows the buffered lines."""
         if not isinstance(self._stream, BinaryReader) or self._stream.started:
             failure.context = self._place(len(self._held))
         return failure
 
     def _read_columns(self, items: Sequence[Item]) -> bool:
-        """Read the fields column by column, which is fast. Return False, with nothing changed, on any problem."""
+        """Parse the fields column by column, which is faster. Returns False, with nothing changed, on any problem."""
         readers = self._readers
         try:
             records = list(map(self._fields, items))
@@ -202,7 +205,7 @@ class CopyIn:
         return True
 
     def _read_rows(self, items: Sequence[Item]) -> None:
-        """Read the fields row by row, so that an error can name its line and column."""
+        """Parse the fields row by row, so that an error can report its line and column."""
         line, inner = self._line_of(len(self._held) - 1), self._inner_end()
         for item in each(items):
             place = len(self._held)
@@ -233,7 +236,7 @@ class CopyIn:
                 raise QueryError("unexpected default marker in COPY data", "22P04", detail=detail)
 
     def _values(self, fields: Sequence[Any], line: int) -> list[Any] | None:
-        """Return the values of a line's fields, or None if the line is left out."""
+        """Return the values of a line's fields, or None if the line is skipped."""
         values = []
         for name, attnum, field, read in zip(self._names, self._attnums, fields, self._readers, strict=False):
             if field is DEFAULT_FIELD:
@@ -284,20 +287,20 @@ class CopyIn:
         self._rows, self._held, self._skipped_places, self._held_bytes = [], [], [], 0
 
     async def _check_held(self) -> None:
-        """Check the rows before a line that cannot be read. If one breaks a constraint, its error comes first."""
+        """Check the rows that precede an unparsable line, so that an earlier constraint violation is reported first."""
         await self.copied.check(self._rows, self._blame)
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
-        """Add to an error the line of the row at `offset`."""
+        """Add the line of the row at `offset` to an error's context."""
         for gap in self._skipped_places:
             offset += gap <= offset
-        late = error.sqlstate == "23505"  # PostgreSQL has forgotten the line by then, not its number
+        late = error.sqlstate == "23505"  # PostgreSQL reports only the line number for this error
         error.context = self._place(offset, None if late else self._held[offset])
 
-    # ---------------------------------------------------------------- places
+    # ---------------------------------------------------------------- line numbers
 
     def _line_of(self, offset: int) -> int:
-        """Return the number of a line that is held. Line ends inside quotes count too."""
+        """Return the line number of a buffered line. Line ends inside quotes are counted too."""
         number = self._line + offset + 1
         if self._form.csv:
             inner = self._inner_end()
@@ -309,7 +312,7 @@ class CopyIn:
         return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
 
     def _place(self, offset: int, shown: Item = None) -> str:
-        """Return the context of an error, such as `COPY t, line 2: "x"`. The text is left out if it is not known."""
+        """Return an error context, such as `COPY t, line 2: "x"`. The text is omitted if it is not known."""
         before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
         return _with_text(f"COPY {self._table}, line {before}", shown)
 
@@ -319,7 +322,7 @@ def _with_text(place: str, shown: Item) -> str:
 
 
 def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:
-    """Return the reader that cuts a stream into lines, or into binary records of `width` fields."""
+    """Return the reader that splits a stream into lines, or into binary records of `width` fields."""
     return BinaryReader(width, started=form.tuples_only) if form.binary else LineReader(form)
 
 
@@ -328,7 +331,7 @@ def _itself(item: Item) -> Sequence[Any]:
 
 
 def _no_fields(line: Item) -> Sequence[Any]:
-    """Read a line for a table without columns. It must be empty: anything else is one field too many."""
+    """Parse a line for a table without columns. A non-empty line counts as one extra field."""
     return [line] if line else []
 
 
@@ -338,7 +341,7 @@ def _cut(text: str) -> str:
 
 
 def value_reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
-    """Return the function that turns a field into the column's value. It cuts, pads or rounds as assignment does."""
+    """Return the function that converts a field to a column value. It truncates, pads or rounds like assignment."""
     if form.binary:
         read: Reader = checked(receive_function(column.type_oid, settings))
     else:

@@ -1,6 +1,6 @@
-"""Cuts the stream of a COPY FROM in text or CSV into lines. PURE.
+"""Splits the stream of a text or CSV COPY FROM into lines. PURE.
 
-The first line ends with a newline, a carriage return or both. All lines must end in that way, or it is an error.
+The first line may end with a newline, a carriage return or both. All other lines must use the same terminator.
 
 Source: PostgreSQL 15, CopyReadLine and CopyReadLineText in src/backend/commands/copyfromparse.c.
 """
@@ -22,7 +22,7 @@ _TEXT_TO_END = re.compile(r"(?:[^\\\r\n]++|\\.)*+", re.DOTALL)
 
 
 class _CsvLine:
-    """Finds the end of a line of CSV, which is the first line end outside quotes."""
+    """Finds the end of a CSV line, which is the first line end outside quotes."""
 
     def __init__(self, form: CopyFormat) -> None:
         quote, escape = re.escape(form.quote), re.escape(form.escape)
@@ -37,7 +37,7 @@ class _CsvLine:
         self._quote, self._escape = form.quote, form.escape
 
     def end(self, text: str, start: int) -> int:
-        """Return where the line at `start` ends. If a quote is not closed, return where that quote is."""
+        """Return the end of the line at `start`, or the position of an unclosed quote."""
         if len(text) - start <= sliced.PIECE:
             found = self._whole.match(text, start)
             assert found is not None, "a line may be empty"
@@ -58,15 +58,15 @@ def _text_end(text: str, start: int) -> int:
 
 
 def bad_format(message: str, *, hint: str = "") -> QueryError:
-    """Return the error 22P04, for a stream that COPY's formats do not allow."""
+    """Return the error 22P04, for a malformed COPY stream."""
     return QueryError(message, "22P04", hint=hint)
 
 
 class LineReader:
-    """Cuts a COPY FROM stream into lines. Each call takes bytes, and returns the lines that they complete.
+    """Splits a COPY FROM stream into lines. Each call takes bytes, and returns the lines that they complete.
 
-    An error in the next line is not raised, but kept as `failure`. The caller raises it after it has taken the lines
-    before.
+    An error in the next line is stored in `failure` instead of being raised. The caller raises it after processing the
+    preceding lines.
     """
 
     def __init__(self, form: CopyFormat) -> None:
@@ -77,9 +77,9 @@ class LineReader:
         self._pieces: list[str] = []
         self._size = 0
         self._due = 0
-        """Lines are searched only once this number of characters is held, so a long one is not read at every piece."""
+        """Parsing waits until this many characters are buffered, so that a long line is not rescanned per piece."""
         self.eol = form.line_end
-        """The characters that end a line. It is empty until the first line has ended."""
+        """The line terminator. It is empty until the first line has ended."""
         self.ended = False
         """Whether the end-of-data marker has been read. What follows it is ignored."""
         self.failure: QueryError | None = None
@@ -108,7 +108,7 @@ class LineReader:
         return lines
 
     def _fail(self, error: QueryError) -> None:
-        """Keep the first error, unless the data has ended before it."""
+        """Record the first error, unless it comes after the end-of-data marker."""
         if self.failure is None and not self.ended:
             self.failure = error
 
@@ -143,7 +143,7 @@ class LineReader:
         return text.count("\r") == text.count("\n") == text.count("\r\n")
 
     def _first_end(self, text: str, *, final: bool) -> str:
-        """Return the characters that end the first line, or "" while that cannot be told."""
+        """Return the first line's terminator, or "" if it cannot be determined yet."""
         ends = [at for at in (text.find("\n"), text.find("\r")) if at >= 0]
         if not ends:
             return ""
@@ -151,7 +151,7 @@ class LineReader:
             at = self._line_end(text, 0)
         else:
             at = min(ends)
-            if text[at - 1 : at] == "\\":  # it may belong to the data
+            if text[at - 1 : at] == "\\":  # it may be an escaped part of the data
                 at = stretch_end(_TEXT_TO_END, text, 0, "\\")
         end_of_line = text[at : at + 2]
         if end_of_line[:1] not in ("\r", "\n") or (end_of_line == "\r" and not final):
@@ -182,7 +182,7 @@ class LineReader:
         after, eol = text[end + 2 : end + 4], self.eol or "\n"
         if eol.startswith(after) and after != eol and not final:
             return lines, text[start:]
-        last = not after and start == end  # as any other line, the marker may lack its end if nothing follows
+        last = not after and start == end  # like any last line, the marker may lack a terminator
         if not after.startswith(eol) and not last:
             other = after[:1] in ("\r", "\n") and not (eol == "\r\n" and after[0] == "\r")
             fault = "does not match previous newline style" if other else "corrupt"

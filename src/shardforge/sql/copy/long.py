@@ -1,6 +1,6 @@
-"""Searches lines of many megabytes in portions, and yields to other statements after each portion. PURE.
+"""Scans multi-megabyte lines in portions, yielding to other statements after each portion. PURE.
 
-No portion ends amid an escape, so what holds for all portions holds for the text.
+A portion never ends in the middle of an escape, so processing the portions is equivalent to processing the whole text.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def portion_end(text: str, start: int, escape: str) -> int:
 
 
 def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) -> int:
-    """Return the end of the longest match at `start`. The pattern takes any number of characters and escapes."""
+    """Return the end of the longest match at `start`. The pattern must match a run of characters and escapes."""
     while True:
         stop = portion_end(text, start, escape)
         found = pattern.match(text, start, stop)
@@ -41,7 +41,7 @@ def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) ->
 
 
 def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
-    """Yield the text between two places, in portions."""
+    """Yield the text between two offsets, in portions."""
     while start < end:
         stop = min(portion_end(text, start, escape), end)
         yield text[start:stop]
@@ -50,5 +50,5 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
 
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:
-    """Convert the text between two places portion by portion, and return the joined result."""
+    """Convert the text between two offsets one portion at a time, and return the joined result."""
     return sliced.grown(map(convert, portions(text, start, end, escape)))

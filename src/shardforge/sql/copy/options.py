@@ -1,6 +1,6 @@
-"""Checks the options of COPY, and turns them into a `CopyFormat`. PURE.
+"""Validates the options of COPY, and converts them to a `CopyFormat`. PURE.
 
-Source: PostgreSQL 15, ProcessCopyOptions in src/backend/commands/copy.c; its checks, in its order.
+Source: PostgreSQL 15, ProcessCopyOptions in src/backend/commands/copy.c. The same checks run in the same order.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def column_list(attributes: list[Node]) -> list[str]:
 
 
 def copy_format(node: Node, client_encoding: str) -> CopyFormat:
-    """Return the format that a COPY's options ask for. `with_columns` adds the options about single columns."""
+    """Return the format that a COPY's options specify. `with_columns` adds the per-column options."""
     given = _given(node)
     form = _text(given, "format", "text")
     if form in ("arrow", "parquet"):
@@ -210,7 +210,10 @@ def _check(form: CopyFormat, given: Mapping[str, Node], *, is_from: bool) -> Non
 def with_columns(
     form: CopyFormat, node: Node, names: Sequence[str], relation: str, known: Collection[str]
 ) -> CopyFormat:
-    """`form` with its options about columns: `names` are copied, `known` are all of `relation` ("" for a query)."""
+    """Return `form` with the per-column options added.
+
+    `names` are the copied columns, and `known` are all columns of `relation`, which is "" for a query.
+    """
     if not form.csv:
         return form
     given = _given(node)

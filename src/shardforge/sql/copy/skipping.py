@@ -1,4 +1,4 @@
-"""ON_ERROR ignore: a COPY leaves out the rows with a field that is no value of its column's type.
+"""Implements ON_ERROR ignore, with which COPY skips rows that have a field that is invalid for its column's type.
 
 Source: PostgreSQL 18, src/backend/commands/copyfrom.c, copyfromparse.c.
 """
@@ -12,11 +12,11 @@ from shardforge.errors import QueryError
 from shardforge.sql.copy.format import OnError
 
 _OF_VALUES: Final = ("22", "23", "3F", "42")
-"""The classes of SQLSTATEs by which types and domains refuse a text. Any other error ends the COPY."""
+"""The SQLSTATE classes with which types and domains reject input. Any other error aborts the COPY."""
 
 
 class SkippedRows:
-    """Counts the rows that one COPY leaves out, and tells the client of them."""
+    """Counts the rows that one COPY skips, and reports them to the client."""
 
     def __init__(self, wanted: OnError, notice: Callable[[str], None]) -> None:
         self.count = 0
@@ -24,7 +24,7 @@ class SkippedRows:
         self._notice = notice
 
     def skips(self, error: QueryError, line: int, column: str, field: str | None) -> bool:
-        """Count a row with a bad field, and return whether it is left out. Raises: 22P02 beyond REJECT_LIMIT."""
+        """Count a row with a bad field, and return whether to skip it. Raises: 22P02 beyond REJECT_LIMIT."""
         if not error.sqlstate.startswith(_OF_VALUES):
             return False
         self.count += 1
@@ -39,7 +39,7 @@ class SkippedRows:
         return True
 
     def report(self) -> None:
-        """Say at the end how many rows were left out."""
+        """Report the total number of skipped rows at the end of the COPY."""
         if self.count and self._wanted.verbosity != "silent":
             rows = "1 row was" if self.count == 1 else f"{self.count} rows were"
             self._notice(f"{rows} skipped due to data type incompatibility")

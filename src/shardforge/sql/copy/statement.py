@@ -1,4 +1,4 @@
-"""The COPY statement: checks it, and makes the stream that sends or receives its rows."""
+"""Validates a COPY statement, and creates the stream that sends or receives its rows."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ from shardforge.storage.rows.packing import unpacked
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run COPY TO or COPY FROM.
 
-    With a client, the outcome holds the stream. A file of this node is copied before this returns.
+    For STDIN and STDOUT, the outcome holds the stream. A file on this node is copied before this returns.
     """
     path, reads = node.get("filename"), bool(node.get("is_from"))
     if path is None:
@@ -83,8 +83,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
         outcome = await changefeed.open_feed(session, node, feed)
         return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = await _what_to_copy(session, node)
-    part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
-    lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
+    part = str(query) if relation else "query"  # a table's query depends on the catalog, not only on the text
+    lifts = not form.columns  # a literal's digits determine the type of an Arrow column
     statement = replace(prepared.statement, node=query)
     inner = await prepare_locked(session, statement, prepared.parameter_types, part=part, lifts=lifts)
     prepared.take_miss(inner)
@@ -111,7 +111,7 @@ def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColu
 
 
 async def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
-    """Return the format and the query of a COPY TO, and the name and columns of its relation, which it locks."""
+    """Return the format and query of a COPY TO, and the name and columns of its relation. Locks the relation."""
     query = node.get("query")
     if query is not None:
         if "intoClause" in with_outer_into(query).get("SelectStmt", ()):
@@ -145,7 +145,7 @@ def _refuse_others(found: Relation | None, direction: str, hint: str) -> None:
 
 
 def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[str, Column]]:
-    """Return the named columns, or else all that are not generated. Also return all columns by their names."""
+    """Return the listed columns, or else all non-generated ones, together with all columns by name."""
     known = {c.name: c for c in table.columns if not (c.dropped or c.hidden)}
     for number, name in enumerate(given):
         if name not in known:
@@ -159,7 +159,7 @@ def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[st
 
 
 class _Out:
-    """The part of COPY TO STDOUT that all formats share: it yields the query's rows, and counts them."""
+    """The base class of the COPY TO STDOUT formats. It yields and counts the query's rows."""
 
     def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
         self.columns = len(columns)
@@ -188,7 +188,7 @@ class _Out:
 
 
 class TextOut(_Out):
-    """COPY TO in text and CSV. A server takes `batches` instead of `pieces`, to send a message for each line."""
+    """COPY TO in text or CSV. A server uses `batches` instead of `pieces`, to send one message per line."""
 
     binary = False
 
@@ -213,7 +213,7 @@ class TextOut(_Out):
             yield sliced.joined(joined)
 
     def lines(self, rows: list[Row]) -> Iterator[bytes | list[bytes]]:
-        """Yield the line of each row. That of a large row comes in parts."""
+        """Yield the line of each row. The line of a large row is a list of parts."""
         form = self.form
         for part in parts(unpacked(rows)) if rows else ():
             columns = _texts(part, self._outputs)
@@ -231,13 +231,13 @@ class TextOut(_Out):
 
 
 def _texts(rows: Sequence[Row], outputs: Sequence[Callable[[Any], str]]) -> list[list[str | None]]:
-    """Return the fields of some rows as texts, column by column."""
+    """Convert rows to text fields, column by column."""
     columns = zip(each(outputs), zip(*rows, strict=True), strict=True)
     return [[None if value is None else out(value) for value in values] for out, values in columns]
 
 
 class BinaryOut(_Out):
-    """COPY TO in binary. A server may take `batches` instead of `pieces`: a tuple has the form of a DataRow."""
+    """COPY TO in binary. A server may use `batches` instead of `pieces`, since a tuple is laid out like a DataRow."""
 
     binary = True
 
@@ -289,7 +289,7 @@ def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insert
 
 
 class _Watched:
-    """Wraps a COPY FROM, and shows its progress in pg_stat_progress_copy."""
+    """Wraps a COPY FROM, and reports its progress in pg_stat_progress_copy."""
 
     def __init__(self, copy: CopyInStream, session: SessionState, table: int) -> None:
         self.columns = copy.columns
@@ -300,11 +300,11 @@ class _Watched:
 
     @property
     def rows(self) -> int:
-        """How many rows have arrived so far."""
+        """The number of rows received so far."""
         return self._copy.rows
 
     async def feed(self, data: bytes) -> None:
-        """Take the next piece of the stream."""
+        """Consume the next piece of the stream."""
         self._progress.sent_bytes += len(data)
         await preemptible(self._copy.feed(data))
         self._progress.rows = self._copy.rows
@@ -316,13 +316,13 @@ class _Watched:
         return await preemptible(self._copy.finish())
 
     async def close(self) -> None:
-        """Remove the progress, and close the stream."""
+        """Remove the progress entry, and close the stream."""
         self._shown.pop(self._session_id, None)
         await self._copy.close()
 
 
 async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> Insertion:
-    """Lock the tables of a COPY FROM, and prepare the INSERT that takes its rows (rule R12)."""
+    """Lock the tables of a COPY FROM, and prepare the INSERT that stores its rows (rule R12)."""
     schema, name = node["relation"].get("schemaname"), node["relation"]["relname"]
     locks, held = session.instance.catalog.locks, dict(session.lock_owner.held)
     while True:
@@ -333,14 +333,14 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
         form, columns = with_columns(form, node, names, table.name, by_name), [by_name[one] for one in names]
         inner = _insert_of(session, node, prepared, columns, form)
         if not try_lock_tables(session, inner.locks):
-            locks.release_since(session.lock_owner, held)  # DDL takes its tables in any order
+            locks.release_since(session.lock_owner, held)  # DDL locks its tables in arbitrary order
             await lock_tables(session, inner.locks)
             continue
         context = session.statement_context()
         context.transaction = session.transaction()
         context.transaction.begin_statement()
         inner = await made_ready(session, inner, context.transaction)
-        if session.catalog.relation(schema, name, session.search_path) == found:  # a snapshot may take a wait too
+        if session.catalog.relation(schema, name, session.search_path) == found:  # taking the snapshot may wait too
             break
     assert inner.executable is not None, "an INSERT is planned"
     await session.audit_use(inner.kind, inner.needs)
@@ -348,7 +348,7 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
 
 
 def _table_to_fill(session: SessionState, found: Relation | None, schema: str | None, name: str) -> Table:
-    """Return the table that takes the rows, or the stand-in of a view. Raises: 42P01, 42809, 42501, 0A000."""
+    """Return the target table, or a view presented as a table. Raises: 42P01, 42809, 42501, 0A000."""
     if isinstance(found, View) and found.fires_instead("i"):
         table = found.as_table()
     else:
