@@ -268,7 +268,7 @@ async def test_a_shard_that_lacks_commits_is_only_salvaged_until_the_loss_is_acc
         assert await run(session, "SELECT count(*), max(id) FROM t") == [(8, 8)]
         [commits, rows] = [notice.message for _, notice in session.notices]
         assert commits.startswith("the log of shard 1 lost 1 of the last ")
-        assert rows == 'rows of table "t" lack changes that are lost: (id)=(5)'
+        assert rows == 'rows of table "t" have lost changes: (id)=(5)'
         assert (await failure(session, "UPDATE t SET v = ''")).sqlstate == "XX001"
         await node.peering.calls.to_controller(ACCEPT_LOSS, SHARD)
         await run(session_of(node), "INSERT INTO t VALUES (5, 'again')")

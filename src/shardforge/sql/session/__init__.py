@@ -1,40 +1,41 @@
-"""This package runs the statements of one client in their transactions.
+"""Runs a client's SQL statements and manages the transactions that they run in.
 
-A protocol makes a `Session` (`session.py`) on the node's `Instance` (`instance.py`), which all sessions share. It calls
-`prepare`, then `try_run` or `run`, then `finish_implicit`, or `fail` after an error, and `close` when the client is
-gone. `execute` runs one text from beginning to end.
+A protocol handler creates a `Session` (`session.py`) on the node's `Instance` (`instance.py`), which all sessions
+share. It calls `prepare`, then `try_run` or `run`, then `finish_implicit` (or `fail` after an error), and finally
+`close` when the client disconnects. `execute` performs all steps for a single statement.
 
-A session is built up in four classes, and a function takes the lowest that it needs. `Process` is the part that other
-sessions see. `SessionState` adds the view of the catalog, the contexts and the open transaction. `TransactionControl`
-adds commit and rollback. `Session` adds the preparing and running of statements. Code below `Session` that has to run a
-statement of its own calls it through `Runner`.
+A session is layered in four classes, and each function takes the lowest layer that it needs. `Process` is the part that
+other sessions can see. `SessionState` adds the catalog view, the execution contexts and the open transaction.
+`TransactionControl` adds commit and rollback. `Session` adds statement preparation and execution. Code below `Session`
+that must run a nested statement calls back through `Runner`.
 
-Each line imports only from the lines below it, also for annotations:
+Each entry may import only from the entries below it, even for type annotations:
 
-    background/      the node's own work that needs a session
+    background/      background jobs that need a session
     session          `Session`
-    commands/        the statements that have no plan, such as SET, EXPLAIN and DDL
-    fastpath/        short statements that run without a task
-    introspection    the session as the tables of `pg_catalog` see it
-    preparing/       makes a `Prepared` of a statement's text
+    commands/        utility statements, which have no plan: SET, EXPLAIN, DDL and others
+    fastpath/        short statements that run without an asyncio task
+    introspection    the session's data for the `pg_catalog` tables
+    preparing/       turns statement text into a `Prepared`
     transaction/     `TransactionControl`, savepoints, table locks, and the steps before a statement and before COMMIT
     resources/       the session's advisory locks, large objects and temporary objects
     ddl/             the session's side of DDL
     state            `SessionState`
-    audit/           the lines of the audit log
-    cluster/         the questions that processes ask each other about their sessions
-    reading/         stale reads, reads of the past, and reads past damaged files
+    audit/           audit logging of statements
+    cluster/         requests between processes about their sessions
+    reading/         stale reads, historical reads, and reads that skip corrupt files
     runner           `Runner`
     instance         `Instance`
-    info/            the catalog as SQL functions ask it
+    info/            catalog lookups for SQL functions
     plan_cache/      prepared statements, and the plans that sessions share
-    results/         what a statement returns: an outcome, a parked statement or a cursor
-    shared/          what sessions share: the table of advisory locks, channels, sequences and process ids
+    results/         statement results: an outcome, a parked statement or a cursor
+    shared/          state shared by sessions: the advisory lock table, channels, sequences and process ids
     process          `Process`
     settings/        run-time parameters, roles and the search path
 
-COPY, replication and subscriptions are packages above this one. A session finds them in `Instance.features`.
+The packages for COPY, replication and subscriptions are layered above this one. A session reaches them through
+`Instance.features`.
 
-Invariants: one task at a time uses a session. After an error and `fail`, it is idle and its transaction holds nothing,
-or it is in a failed block.
+Invariants: only one task uses a session at a time. After an error and `fail`, the session is either idle with all
+transaction resources released, or in a failed transaction block.
 """

@@ -1,4 +1,4 @@
-"""The state that all sessions of a node share: the store, the catalog, cached plans, and the list of sessions."""
+"""Defines `Instance`, the state that a node's sessions share: store, catalog, plan cache and session list."""
 
 from __future__ import annotations
 
@@ -48,22 +48,23 @@ if TYPE_CHECKING:
 
 
 class Features(NamedTuple):
-    """The entry points of the packages that lie above `session`. `sql.assembly` lists them.
+    """Entry points of the packages layered above `session`, supplied by `sql.assembly`.
 
-    Each function takes the session as its first argument. Its type cannot be named here, because it needs `Instance`.
+    Each function takes the session as its first argument. The session's type cannot be named here, because it depends
+    on `Instance`.
     """
 
     statements: Mapping[str, Callable[..., Awaitable[Outcome]]]
-    """The function that runs each of their statements, by the name of its parse node."""
+    """Maps a parse node name to the function that runs that statement."""
     slots: Callable[..., Slots]
-    """Makes the object through which SQL functions use replication slots."""
+    """Creates the object through which SQL functions use replication slots."""
     replication_functions: Callable[..., Decoding]
-    """Makes the object through which SQL functions read changes and emit messages."""
+    """Creates the object through which SQL functions read changes and emit messages."""
 
 
 @dataclass(slots=True)
 class Instance:
-    """One node's SQL side."""
+    """The SQL layer of one node. A process may have a second instance that serves only stale reads."""
 
     live: LiveConfig
     store: Store | StaleStore
@@ -81,91 +82,93 @@ class Instance:
     usage: Usage = field(default_factory=Usage)
     """The usage counters of tables and indexes."""
     remembered: int = 0
-    """How many entries about relations were left when `leftovers` were last removed."""
+    """The number of per-relation entries that remained after the last cleanup by `ddl/leftovers.py`."""
     spill: SpillSpace = field(default_factory=SpillSpace)
-    """Disk space for statements that need more memory than they may have."""
+    """Disk space for statements that exceed their memory limit."""
     budget: Budget = field(default_factory=Budget)
     advisory: AdvisoryClient = field(default_factory=AdvisoryClient)
     membership: Membership | None = None
-    """The way to the sessions of other processes (`sql.assembly.share`)."""
+    """Used to reach the sessions of other processes (see `sql.assembly.share`)."""
     deadlocks: DeadlockSearch | None = None
     set_log_level: Callable[[str], None] = lambda level: None
     cluster_id: str = ""
-    """Set by the node. Backups name their cluster by it."""
+    """Set by the node. Backups use it to identify their cluster."""
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
     audit_log: AuditLog = field(default_factory=AuditLog)
     """Set by the server."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
-    """Set by the server: cancel a session's statement, or end the session."""
+    """Set by the server. Cancels a session's statement, or terminates the session."""
     watch_lock_waits: Callable[[Instance, Process], None] = lambda instance, session: None
-    """Set by the server: log the long waits of the statement that a session begins."""
-    neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc takes no class here
-    """Set by the server: all instances of this process."""
+    """Set by the server. Arranges to log long lock waits of the statement that a session is starting."""
+    neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc does not accept a class here
+    """Set by the server. Returns all instances of this process."""
     stale_store: StaleStore | None = None
-    """The store, where it reads at closed timestamps."""
+    """The same object as `store` if this instance reads at closed timestamps, otherwise None."""
     standby: bool = False
-    """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
+    """Whether this instance serves stale reads because the node has no quorum, regardless of session settings."""
     knows_role: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when this process has read the cluster's role. Nothing may be written for clients before."""
+    """Set once this process has read the cluster's role. Client writes are not allowed until then."""
     has_settings: bool = False
-    """Whether this instance has read the settings of ALTER SYSTEM, and has not failed to read a change since."""
+    """Whether this instance has read the ALTER SYSTEM settings, and has not failed to read any later change."""
     rereading: asyncio.Task[None] | None = None
-    """Reads the settings of ALTER SYSTEM and the role again, after their row was damaged."""
+    """The task that retries reading the ALTER SYSTEM settings and the role after their row was found corrupt."""
     replayed_us: Callable[[], Awaitable[int]] | None = None
-    """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
+    """Set by the node. Returns the time up to which a standby cluster has applied its primary's commits, or 0."""
     check_rows: Callable[[Instance, Transaction | None], Awaitable[None]] | None = None
-    """Set by the node if a standby may have wrong rows. It raises if the newest ones or a transaction's may be."""
+    """Set by the node if a standby may have incorrect rows.
+
+    Raises if the latest rows, or those in the given transaction's snapshot, may be incorrect.
+    """
     check_snapshot: Callable[[Instance, Transaction], Awaitable[None]] | None = None
-    """Set by the node. It raises if the cluster was a standby with wrong rows at a transaction's snapshot."""
+    """Set by the node. Raises if the cluster was a standby with incorrect rows at a transaction's snapshot."""
     guarded_us: int = 0
-    """When the node set these checks. Only reads of earlier times need `check_snapshot`."""
+    """When the node installed these checks. Only reads at earlier times need `check_snapshot`."""
     rows_checked_at: int = 0
-    """Snapshots from this timestamp on need no `check_rows`. It is 0 before the first successful check."""
+    """Snapshots at or after this timestamp need no `check_rows`. It is 0 until the first successful check."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)
     columnar: ColumnarQueries | None = None
-    """The engine that answers large queries."""
+    """The columnar engine, which runs large queries."""
     vectors: VectorIndexes | None = None
-    """The vector indexes."""
     workers: Workers | None = None
     """The worker processes for bulk work."""
     announce_rows: Callable[[list[tuple[bytes, int]]], Awaitable[None]] | None = None
-    """Tells the controller of rows that are to come: some of their keys, each with the bytes up to it."""
+    """Notifies the controller of rows about to be loaded, as sample keys, each with the data size up to that key."""
     renewer: Renewer | None = None
-    """The background work on statistics."""
+    """The background job that refreshes table statistics."""
     upstreams: Upstreams | None = None
     logs: Logs | None = None
-    """The Raft logs of this process. An instance for stale reads does not show them."""
+    """The Raft logs of this process. An instance for stale reads does not expose them."""
     receiving: dict[int, Receiving] = field(default_factory=dict)
-    """The workers of subscriptions in this process, while they are connected or try to be."""
+    """The subscription workers of this process that are connected or connecting."""
     attempts: dict[int, Attempts] = field(default_factory=dict)
-    """The same workers, also between two attempts."""
+    """The attempt history of the same workers, which is retained between attempts."""
     slot_states: list[SlotState] = field(default_factory=list)
-    """The replication slots, while this process is the controller."""
+    """The state of the replication slots, while this process is the controller."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
-    """The futures of those who wait for a session to end."""
+    """Futures that are resolved when any session ends."""
     tasks: Tasks = field(default_factory=Tasks)
-    """The work that no session waits for."""
+    """Background tasks that no session waits for."""
 
     def __post_init__(self) -> None:
         self.advisory.waits.transaction_of = self.transaction_of
 
     @property
     def config(self) -> Config:
-        """The configuration that is in force now."""
+        """The current configuration."""
         return self.live.now
 
     def node_sessions(self) -> dict[int, Process]:
-        """The sessions of this process, also those of stale reads beside this instance."""
+        """Return all sessions of this process by process id, including those of its other instances."""
         return {pid: one for instance in (*self.neighbours(), self) for pid, one in instance.sessions.items()}
 
     @property
     def is_stale(self) -> bool:
-        """Whether nothing is written here, and what is read may be older than what was committed."""
+        """Whether this instance is read-only and may return data older than the latest commit."""
         return self.stale_store is not None
 
     def counts_of(self, database_id: int) -> DatabaseCounts:
-        """The counters of a database. Whenever one is new, those of dropped databases are forgotten."""
+        """Return a database's counters. Creating new counters also discards those of dropped databases."""
         known = self.telemetry.databases
         if database_id not in known:
             for gone in [] if self.is_stale else [oid for oid in known if self.catalog.snapshot_of(oid) is None]:
@@ -174,11 +177,11 @@ class Instance:
         return known[database_id]
 
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes:
-        """How many bytes things take."""
+        """Return an object that reports storage sizes in bytes."""
         return Sizes(self.store, self.catalog, snapshot)
 
     def transaction_of(self, process_id: int) -> TxnId | None:
-        """The open transaction of a session, or its lone change that has no answer yet."""
+        """Return the id of a session's open transaction, or of its in-flight single-row autocommit write."""
         session = self.sessions.get(process_id)
         if session is None:
             return None
@@ -188,7 +191,7 @@ class Instance:
         return txn if txn in self.store.coordinator.lone else None
 
     def transaction_owners(self) -> dict[int, int]:
-        """The session of each open transaction."""
+        """Map each open transaction to the process id of its session."""
         return {txn: pid for pid in self.sessions if (txn := self.transaction_of(pid)) is not None}
 
     def start(self, job: Job) -> asyncio.Task[None]:
@@ -196,7 +199,7 @@ class Instance:
         return self.store.coordinator.client.host.jobs.start(job, self.tasks)
 
     async def end(self) -> None:
-        """Give up what is still being done; the sessions have ended before."""
+        """Stop all remaining background work. All sessions must have ended already."""
         await self.tasks.stop()
         await self.channels.close()
         await self.advisory.close()
@@ -208,12 +211,12 @@ class Instance:
             self.workers.close()
 
     def user_of(self, session: Process) -> str:
-        """The present name of the role that has logged in; "" if it was dropped."""
+        """Return the current name of the session's login role, or "" if the role was dropped."""
         role = session.settings.login(self.catalog.of_roles())
         return "" if role.name.startswith(DROPPED_ROLE) else role.name
 
     def add(self, session: Process) -> None:
-        """A session begins, with what its database reports of itself."""
+        """Register a new session, and initialize its role and locale settings from the catalog."""
         catalog = self.catalog.current(session.database)
         session.settings.follow_roles(catalog)
         database = catalog.database_named(session.database)
@@ -223,14 +226,14 @@ class Instance:
         self.register(session)
 
     def register(self, session: Process) -> None:
-        """List and count a session that begins, or is resumed."""
+        """Add a new or resumed session to the session list and the connection counters."""
         self.sessions[session.process_id] = session
         self.telemetry.count_connections(1)
         if session.origin.host:
             session.counts.sessions += 1
 
     def remove(self, session: Process) -> None:
-        """A session has ended."""
+        """Unregister a session that has ended, and wake the callers of `session_ended`."""
         if self.sessions.get(session.process_id) is session:
             del self.sessions[session.process_id]
             self.telemetry.count_connections(-1)
@@ -242,7 +245,7 @@ class Instance:
                     waiter.set_result(None)
 
     async def session_ended(self, seconds: float) -> None:
-        """Wait until some session has ended, but no longer than `seconds`."""
+        """Wait until any session ends, with a timeout of `seconds`."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ends_awaited.append(ended)
         await asyncio.wait({ended}, timeout=seconds)

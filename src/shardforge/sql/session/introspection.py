@@ -1,4 +1,4 @@
-"""A session as its catalog tables see it: the source of pg_stat_activity, pg_settings, pg_locks and similar views."""
+"""Supplies the session and cluster data behind pg_stat_activity, pg_settings, pg_locks and similar views."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ from shardforge.telemetry.counters import LogTotals
 
 
 def _hidden(other: Activity) -> Activity:
-    """Return what a user may see of a session that it has no right to watch."""
+    """Return a session's activity with the details removed, for a user who lacks the privilege to see them."""
     name, query = other.application_name, "<insufficient privilege>"
     return Activity(other.pid, other.database, other.user, name, None, None, None, query, None, None, None, None)
 
 
 class Introspection:
-    """The `VirtualContext` of one session, from which the tables of `sql.virtual` make their rows."""
+    """The `VirtualContext` of one session, from which the tables in `sql.virtual` build their rows."""
 
     def __init__(self, session: SessionState, large_objects: LargeObjects) -> None:
         self.session = session
@@ -66,14 +66,14 @@ class Introspection:
         self.wanted: tuple[str, frozenset[Any]] | None = None
 
     def only(self, relations: Iterable[int], wanted: tuple[str, frozenset[Any]] | None) -> Introspection:
-        """Return a context that shows only these relations, for a query that may want only some values in a column."""
+        """Return a context limited to these relations. `wanted` optionally names a column and the values needed."""
         found = copy(self)
         found._snapshot, found.wanted = FewRelations(self.snapshot, relations), wanted
         return found
 
     @property
     def snapshot(self) -> CatalogSnapshot:
-        """The catalog that the statement is bound to. It stays the same even if others commit DDL between rows."""
+        """The catalog snapshot of the statement. It does not change if other sessions commit DDL between rows."""
         if self._snapshot is None:
             self._snapshot = self.session.catalog
         return self._snapshot
@@ -90,7 +90,7 @@ class Introspection:
 
     @property
     def access(self) -> Access | None:
-        """The rights of the user, or None if nothing limits the user."""
+        """The user's privileges, or None if the user is unrestricted."""
         return self.session.access
 
     @property
@@ -99,7 +99,7 @@ class Introspection:
         return self.session.statement_us - UNIX_EPOCH_TO_2000_US
 
     def activity(self) -> Iterator[Activity]:
-        """Yield every session of the cluster, with details only where the user may watch it."""
+        """Yield every session in the cluster. Details are hidden unless the user is allowed to see them."""
         processes = wait_here(DOING.ask_all(self.session.instance, self.session.process_id))
         waits: dict[int | None, str] = {txn: kind for doing in processes for txn, kind in doing.waits.items()}
         for doing in processes:
@@ -108,18 +108,18 @@ class Introspection:
                 yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
 
     def details(self) -> dict[int, Details]:
-        """Return more about the sessions, by their process ids."""
+        """Return additional details of all sessions, by process id."""
         found = wait_here(DETAILS.ask_all(self.session.instance, None))
         return {pid: one for process in found for pid, one in process.items()}
 
     def number_of(self, activity: Activity) -> int:
-        """The number of a session's transaction. The reader's own is allocated now, if it was never asked for."""
+        """Return the transaction number of a session. This session's own number is allocated on first use."""
         if activity.pid == self.session.process_id and activity.xact_start is not None:
             return self.session.function_host.numbers.own()
         return activity.number or 0
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
-        """Yield the progress of COPY and of index builds, for the sessions that the user may watch."""
+        """Yield the progress of COPY and of index builds, for the sessions that the user is allowed to see."""
         for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
             found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
             yield from ((pid, progress) for pid, user, progress in found if self.session.may_watch(user))
@@ -137,7 +137,7 @@ class Introspection:
         return [one for process in wait_here(SENDING.ask_all(self.session.instance, None)) for one in process]
 
     def receiving(self) -> list[Receiving]:
-        """Return the workers of subscriptions, in all processes."""
+        """Return the subscription workers of all processes."""
         return [one for process in wait_here(RECEIVING.ask_all(self.session.instance, None)) for one in process]
 
     def applied(self, subscription: int) -> Applied:
@@ -145,7 +145,7 @@ class Introspection:
         return decode_applied(wait_here(self.session.coordinator.read_latest(applied_key(subscription))))
 
     def subscribed(self, subscription: int) -> dict[int, int | None]:
-        """Return, for each table of a subscription, the source's position at which it was copied."""
+        """Return, for each table of a subscription, the source position at which the table was copied."""
         return wait_here(subscribed_tables(self.session.coordinator, subscription))
 
     @property
@@ -182,15 +182,15 @@ class Introspection:
         return self._reading
 
     def log_totals(self) -> LogTotals:
-        """What all replicas have written to their Raft logs."""
+        """Return the totals that all replicas have written to their Raft logs."""
         return self._counters.log()
 
     def reset_us(self, view: str) -> int:
-        """When a view of the whole cluster was last reset, in microseconds since 1970; 0: never."""
+        """Return when a cluster-wide view was last reset, in microseconds since 1970, or 0 if it never was."""
         return self._counters.reset_us(view)
 
     def subscription_errors(self, subscription: int) -> int:
-        """How many attempts of a subscription's worker have failed."""
+        """Return the number of failed attempts of a subscription's worker."""
         return self._counters.subscription_errors(subscription)
 
     def database_metrics(self, name: str) -> DatabaseMetrics:
@@ -209,13 +209,13 @@ class Introspection:
         return map(storage_number, self.snapshot.tables()) if isinstance(self.snapshot, FewRelations) else None
 
     def table_metrics(self, table: Table) -> TableMetrics:
-        """The usage counters of a table, and how many rows it has."""
+        """Return a table's usage counters and row counts."""
         scans, rows_read, inserted, updated, deleted = self._counters.relations([table.id], self._listed_oids)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
         return TableMetrics(scans, rows_read, inserted, updated, deleted, live, dead)
 
     def analysis_metrics(self, table: Table) -> AnalysisMetrics:
-        """When a table was sampled, and how much it has changed since."""
+        """Return when a table was last analyzed, and how much it has changed since."""
         stored = self.snapshot.statistics_of(table)
         tally = self._counters.activity(storage_number(table), self._listed_storages)
         analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
@@ -226,12 +226,12 @@ class Introspection:
         return AnalysisMetrics(tally.changes, tally.analyses, tally.autoanalyses, asked, unasked)
 
     def index_scans(self, index: Index) -> tuple[int, int]:
-        """How often an index was used, and how many rows it found."""
+        """Return the number of scans of an index, and the number of rows that they found."""
         scans, rows_read, *_ = self._counters.relations([index.id], self._listed_oids)
         return scans, rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
-        """Return the present positions of these sequences."""
+        """Return the current positions of these sequences."""
         positions = self._positions
         if sequences and self.session.stale is not None:
             self.session.stale.check_standby()
@@ -260,7 +260,7 @@ class Introspection:
         return self._large_objects or []
 
     def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], tuple[int, ...] | None, bool]]:
-        """Yield (name, text, time, parameter types, result types, made by SQL) for each named prepared statement."""
+        """Yield (name, text, time, parameter types, result types, from SQL) for each named prepared statement."""
         for name, prepared in self.session.prepared.items():
             if name:
                 yield (

@@ -1,4 +1,6 @@
-"""A session as the node and other sessions see it: for pg_stat_activity, pg_locks and cancel requests.
+"""Defines the part of a session that is visible to the node and to other sessions.
+
+It is used by pg_stat_activity, pg_locks and cancel requests.
 
 Source: PostgreSQL 15, PGPROC (src/include/storage/proc.h) and PgBackendStatus (src/include/utils/backend_status.h).
 """
@@ -16,30 +18,34 @@ from shardforge.telemetry.usage import DatabaseCounts
 from shardforge.txn.coordinator import Transaction
 
 UNIX_EPOCH_TO_2000_US: Final = 946_684_800_000_000
-"""A session's times count from 1970, and SQL's timestamps from 2000."""
+"""Offset between the epoch of session times (1970) and that of SQL timestamps (2000)."""
 
 
 class Origin(NamedTuple):
-    """The connection of a client. A session of the node's own has none."""
+    """Describes a client's connection. Internal sessions use `NO_ORIGIN`."""
 
     host: str = ""
     port: int = 0
     tls: bool = False
     server: tuple[str, int] | None = None
-    """The address at which it has arrived."""
+    """The server address that accepted the connection."""
     certified: str | None = None
-    """The name in the client's certificate, if it has shown a valid one."""
+    """The name in the client's certificate, if it presented a valid one."""
     system_user: str | None = None
-    """The method of the login and the identity that it has proved; None for a client that was trusted."""
+    """The authentication method and the authenticated identity, or None for trust authentication."""
     cipher: tuple[str, str, int] | None = None
-    """The cipher of its TLS, the version of that, and the bits of its key."""
+    """The TLS cipher name, the TLS version, and the key length in bits."""
 
 
 NO_ORIGIN: Final = Origin()
 
 
 class AdvisoryHold:
-    """One session's hold on one advisory lock: for each mode, how often, and whether its transaction has it."""
+    """One session's hold on one advisory lock.
+
+    For each mode (shared or exclusive), it records the session-level hold count and whether the transaction holds the
+    lock.
+    """
 
     __slots__ = ("counts", "transactional")
 
@@ -48,12 +54,12 @@ class AdvisoryHold:
         self.transactional: set[bool] = set()
 
     def holds(self, *, shared: bool) -> bool:
-        """Whether the lock is held in this way at all."""
+        """Whether the lock is held in this mode, at session or transaction level."""
         return self.counts[shared] > 0 or shared in self.transactional
 
 
 class Process:
-    """The identity of a session, its present activity, and its locks."""
+    """A session's identity, current activity and locks."""
 
     def __init__(
         self,
@@ -68,64 +74,67 @@ class Process:
     ) -> None:
         self.process_id = process_id
         self.user, self.database = user, database
-        """The names that the client gave. `Instance.user_of` has the role's present one."""
+        """The names that the client supplied. `Instance.user_of` returns the role's current name."""
         self.secret, self.origin = secret, origin
         self.settings = settings
         self.counts = counts
-        """The counters of its database in this process."""
+        """This process's counters for the session's database."""
         self.status, self.state, self.query = "I", "idle", ""
         self.is_spare = False
-        """Whether it waits for the next call of the Python client, which logs in again unnoticed if it is ended."""
+        """Whether it is idle in the Python client's pool. If it is terminated, the client reconnects transparently."""
         self.in_script = False
-        """Whether the statement is one of several in a text, which share a transaction."""
+        """Whether the statement is part of a multi-statement query string, whose statements share a transaction."""
         self.started_us = self.state_us = now_us
         self.statement_us = self.transaction_us = now_us
         settings.transaction_us = now_us - UNIX_EPOCH_TO_2000_US
         self.keeps_time = False
-        """Whether the transaction has its time, although it may not have begun: its statements come one by one."""
+        """Whether the transaction's start time is already fixed, although the transaction may not have begun.
+
+        This happens when its statements arrive one at a time.
+        """
         self.lock_owner = LockOwner(process_id)
         """The transaction's table locks."""
         self.advisory_holds: dict[bytes, AdvisoryHold] = {}
-        """The advisory locks, by their keys in the lock table. Only `SessionLocks` changes them."""
+        """The held advisory locks, by lock table key. Only `SessionLocks` modifies this."""
         self.overlay: CatalogSnapshot | None = None
-        """The catalog as this transaction's own DDL has made it."""
+        """The catalog including this transaction's uncommitted DDL."""
         self.sending: dict[str, Sending] = {}
-        """The replication slots that it has, by name."""
+        """The replication slots that this session has acquired, by name."""
         self.exported: set[Timestamp] = set()
-        """The snapshots that it keeps for others."""
+        """The snapshots that this session has exported and keeps pinned for other sessions."""
         self._transaction: Transaction | None = None
 
     def renew(self, process_id: int, origin: Origin) -> None:
-        """Take the identity of another client. Each class replaces what it knows of the last one."""
+        """Reuse this session for another client. Each subclass replaces its own per-client state."""
         self.process_id, self.origin = process_id, origin
         self.lock_owner = LockOwner(process_id)
 
     def set_transaction_time(self, now_us: int) -> None:
-        """Set the time that `now()` gives, and that input such as 'today' reads."""
+        """Set the time that `now()` returns, and that input such as 'today' is based on."""
         self.transaction_us = now_us
         self.settings.transaction_us = now_us - UNIX_EPOCH_TO_2000_US
 
     @property
     def in_block(self) -> bool:
-        """Whether BEGIN has been given (and the block has not ended)."""
+        """Whether the session is in a transaction block, opened by BEGIN."""
         return self.status != "I"
 
     @property
     def shares_transaction(self) -> bool:
-        """Whether the statement is in a block or a script, so that what it sets or locks can serve later ones."""
+        """Whether later statements share this one's transaction: in a transaction block or a multi-statement query."""
         return self.in_block or self.in_script
 
     @property
     def open_transaction(self) -> Transaction | None:
-        """The transaction, if one is under way."""
+        """The open transaction, if there is one."""
         return self._transaction
 
     def worked(self, elapsed_us: int) -> None:
-        """A statement has ended after so much time. Its caller has measured that, so no clock is read again."""
+        """Account for a finished statement's duration. The caller has measured it, which saves a clock read."""
         self.counts.active_us += elapsed_us
         self.state_us += elapsed_us
 
     def advisory_modes(self, key: bytes) -> list[bool]:
-        """The ways in which an advisory lock is held: shared (True), exclusively, or both."""
+        """Return the modes in which an advisory lock is held: True for shared, False for exclusive."""
         hold = self.advisory_holds.get(key)
         return [shared for shared in (True, False) if hold is not None and hold.holds(shared=shared)]

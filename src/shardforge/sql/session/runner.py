@@ -1,4 +1,4 @@
-"""The calls from a command back into its session: EXPLAIN, COPY, DECLARE and others run statements of their own."""
+"""Defines the interface through which commands such as EXPLAIN, COPY and DECLARE run nested statements."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client
 
 
 class Runner(Protocol):
-    """Prepares and runs a statement inside another one. `Session` is the implementation, and documents each call."""
+    """Prepares and runs a statement inside another one. `Session` implements and documents each method."""
 
     def prepare(self, text: str) -> Prepared | None: ...
     def prepare_parsed(

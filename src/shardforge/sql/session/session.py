@@ -1,13 +1,15 @@
-"""A session prepares and runs the statements of one client.
+"""Defines `Session`, which prepares and runs the statements of one client.
 
-A planned statement tries a fast path first (`fastpath/choice.py`). If that declines, it runs the ordinary way: it is
-admitted (`transaction/admission.py`), and then its `Executable` runs it. All other statements are commands, which
-`commands/dispatch.py` carries out.
+A planned statement first tries a fast path (`fastpath/choice.py`). If the fast path declines, the statement takes the
+general path: it passes admission (`transaction/admission.py`), and then its `Executable` runs. Statements without a
+plan are called commands, and are run by `commands/dispatch.py`.
 
-A statement outside BEGIN runs in an implicit transaction. The protocol commits that with `finish_implicit`, at the end
-of a simple query's text or at Sync.
+A statement outside a transaction block runs in an implicit transaction. The protocol handler commits it with
+`finish_implicit`, at the end of a simple query or at Sync.
 
-Invariant: whatever a statement raises, the session is afterwards idle and holds nothing, or it is in a failed block.
+Invariant: after a statement raises any exception, the session is either idle with all transaction resources released,
+or in a failed transaction block.
+
 Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK TO SAVEPOINT.
 """
 
@@ -59,7 +61,7 @@ from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.session.transaction.table_locks import lock_tables, would_wait
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client
 
 
 class Session(TransactionControl):
@@ -83,22 +85,22 @@ class Session(TransactionControl):
         self.slots = instance.features.slots(self)
         self.replication_functions = instance.features.replication_functions(self)
         self.source_of_defaults: object = None
-        """The definitions that the server has taken its first settings from."""
+        """The catalog definitions from which the server took this session's initial settings."""
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
-        """The context from which catalog tables make their rows."""
+        """Return the context from which the catalog tables build their rows."""
         return Introspection(self, self.large_objects)
 
     # ------------------------------------------------------------ preparing
 
     def prepare(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
-        """Make the single statement of a text ready to run, through the plan cache. An empty text gives None."""
+        """Prepare the single statement in `text`, using the plan cache. Returns None if the text is empty."""
         cached = self.cached(text, declared_types)
         if cached is not None or is_empty(text):
             return cached
         if len(text) > COMMAND_TEXT_MAX:
-            takes_long()  # it will have to be planned anyway, and a declined attempt would parse it twice
+            takes_long()  # it must be planned anyway, and a declined attempt would parse it twice
         statements = parse(text, with_literal_rows=True)
         if not statements:
             return None
@@ -107,9 +109,10 @@ class Session(TransactionControl):
         return prepare_sent(self, Request(text, tuple(declared_types)), statements[0])
 
     def prepare_for_values(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
-        """As `prepare`, for a caller that reads the client's values by the types of the parameters (rule R12).
+        """Like `prepare`, for a caller that decodes the client's values by the parameter types (rule R12).
 
-        A type that is inferred from a column stays for the statement's life, so this waits for DDL that is under way.
+        A parameter type that is inferred from a column is fixed for the life of the statement, so this waits for DDL
+        that is in progress.
         """
         while True:
             prepared = self.prepare(text, declared_types)
@@ -122,15 +125,15 @@ class Session(TransactionControl):
 
     async def _await_ddl(self, prepared: Prepared) -> None:
         is_first = self.status == "I" and not self.has_implicit_transaction
-        self.transaction()  # the search for deadlocks follows transactions
+        self.transaction()  # deadlock detection needs a transaction to follow
         await lock_tables(self, prepared.locks)
-        if is_first:  # the statement may be retried, and may commit by itself, only if it is its whole transaction
+        if is_first:  # a statement can be retried, or commit by itself, only if it is the whole transaction
             before = self.has_lasting_effects, self.has_committed
             await self.finish_implicit()
-            self.has_lasting_effects, self.has_committed = before  # it has only waited
+            self.has_lasting_effects, self.has_committed = before  # the transaction only waited
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
-        """Look a statement up in the plan cache, by its exact text or by its text without the literals."""
+        """Look up a statement in the plan cache, by its exact text or by its text with the literals removed."""
         return find(self, Request(text, tuple(declared_types)))
 
     def prepare_part(
@@ -142,9 +145,10 @@ class Session(TransactionControl):
         part: str | None,
         lifts: bool = True,
     ) -> Prepared:
-        """Prepare a statement that is a part of another one, such as the query of DECLARE.
+        """Prepare a statement that is nested in another one, such as the query of DECLARE.
 
-        `part` names it within the text, so that the plan cache can keep it. A routine keeps its plans itself.
+        `part` identifies it within the text, and becomes part of the plan cache key. Statements in routines bypass the
+        plan cache, because a routine caches its own plans.
         """
         if part is None or variables is not None:
             return self.prepare_parsed(statement, declared_types, variables=variables)
@@ -152,9 +156,10 @@ class Session(TransactionControl):
         return prepare_shared(self, request, lambda: statement)
 
     def prepare_again(self, prepared: Prepared) -> Prepared:
-        """Plan a statement again after DDL. It may be under way, so its literals do not become parameters.
+        """Replan a statement after DDL. It may already be executing, so its literals are not turned into parameters.
 
-        Its parameters keep their types, as in PostgreSQL: values may have been read or sent by them already.
+        Parameters keep their types, as in PostgreSQL, because values may already have been decoded or sent with those
+        types.
         """
         again = self._prepare_with(prepared, prepared.declared_types)  # other sessions share this plan
         if prepared.constants is None and again.parameter_types != prepared.parameter_types:
@@ -173,38 +178,38 @@ class Session(TransactionControl):
         catalog: CatalogSnapshot | None = None,
         variables: Variables | None = None,
     ) -> Prepared:
-        """Plan a parsed statement without the plan cache. `catalog` takes the place of the session's own."""
+        """Plan a parsed statement without the plan cache. `catalog`, if given, overrides the session's catalog."""
         columns = dispatch.result_columns(statement.node, self, variables)
         return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
 
     def with_partitions(
         self, prepared: Prepared, values: Sequence[Any] | None, catalog: CatalogSnapshot | None = None
     ) -> Prepared:
-        """Give an outline the plan for the partitions that these values need. Any other statement stays as it is."""
+        """Plan an `Outline` statement for the partitions that these values select. Other statements are unchanged."""
         return partition_plans.with_partitions(self, prepared, values, catalog)
 
     async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
-        """Lock a partition that the plan of a running INSERT lacks, and plan it unless the `known` plan holds."""
+        """Lock a partition missing from a running INSERT's plan, and plan it unless the `known` plan is still valid."""
         return await late_partitions.reach(self, oid, known, updates=updates)
 
     def recorded[T](self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
-        """Bind a part of a routine, and note what it depends on. The result is valid while `holds` is true of that."""
+        """Bind part of a routine and record its dependencies. The result is valid while `holds` is true for them."""
         return record(self, bind)
 
     # ------------------------------------------------------------ for SQL functions
 
     async def export_snapshot(self) -> str:
-        """Keep the snapshot for other sessions until the transaction ends, and return its name. Raises: 25001."""
+        """Pin the snapshot for other sessions until the transaction ends, and return its name. Raises: 25001."""
         if self.savepoints:
             raise QueryError("cannot export a snapshot from a subtransaction", "25001")
         return shared_snapshots.export(self, await self.transaction().read_timestamp())
 
     async def system_identifier(self) -> int:
-        """The number by which tools tell clusters apart."""
+        """Return the number that external tools use to identify the cluster."""
         return await system_identifier(self.coordinator, writes=self.stale is None)
 
     async def restore_statistics(self, arguments: list[tuple[int, Any]], *, of_column: bool) -> bool:
-        """Carry out pg_restore_attribute_stats or pg_restore_relation_stats."""
+        """Implement pg_restore_attribute_stats and pg_restore_relation_stats."""
         if self.read_only:
             raise refusal("a restore of statistics")
         ddl = Ddl(SessionDdl(self))
@@ -212,15 +217,15 @@ class Session(TransactionControl):
             return await (restore_column(ddl, arguments) if of_column else restore_relation(ddl, arguments))
 
     async def include_in_dumps(self, relation: int, condition: str) -> None:
-        """Carry out pg_extension_config_dump."""
+        """Implement pg_extension_config_dump."""
         await include_in_dumps(Ddl(SessionDdl(self)), relation, condition)
 
     # ------------------------------------------------------------ running
 
     def begin_statement(self, text: str) -> None:
-        """Note that a statement begins, for now() and for pg_stat_activity.
+        """Record the start of a statement, for now() and pg_stat_activity.
 
-        Between two transactions, the session also adopts the changes of the node's configuration.
+        Between transactions, this also applies any changes to the node's configuration.
         """
         now_us = self.instance.clock.wall_us()
         if self.status != "I" and self.state != "active" and now_us > self.state_us:
@@ -250,10 +255,10 @@ class Session(TransactionControl):
     def try_run(
         self, prepared: Prepared, params: Sequence[Any], is_last: bool = False, is_audited: bool = False
     ) -> Outcome | Parked | None:
-        """Run a statement by a fast path: to its end, or up to the one call that it has to wait for.
+        """Try to run a statement on a fast path, either to completion or up to the one call that it must wait for.
 
-        If this returns None or raises, nothing was changed, and the caller goes on with `run`.
-        `is_last` says that nothing can fail between this statement and `finish_implicit`, so it may commit by itself.
+        If this returns None or raises, nothing has changed, and the caller continues with `run`. `is_last` means that
+        nothing can fail between this statement and `finish_implicit`, so the statement may commit by itself.
         """
         if self.status == "E":
             return None
@@ -279,11 +284,11 @@ class Session(TransactionControl):
         declined: bool = False,
         is_audited: bool = False,
     ) -> Outcome:
-        """Run one statement, by a fast path or the ordinary way. If this raises, the caller calls `fail`.
+        """Run one statement on a fast path or the general path. If this raises, the caller must call `fail`.
 
-        `wanted` is the most rows that the caller takes of a query: a number, 0 for all, or AS_FETCHED.
-        `declined` says that the caller has already asked `try_run` in vain.
-        `is_audited` says that the auditor has seen the statement, and is the caller.
+        `wanted` is the maximum number of rows that the caller will fetch from a query: a number, 0 for all, or
+        AS_FETCHED. `declined` means that the caller has already called `try_run`, which declined. `is_audited` means
+        that the caller is the auditor, which has already seen the statement.
         """
         if self.status == "E":
             check_failed_block(self, prepared.node)
@@ -295,7 +300,7 @@ class Session(TransactionControl):
         if outcome is not None:
             return outcome
         if prepared.kind != "transactionstmt" and self.instance.catalog.has_pending_ddl():
-            await self.instance.catalog.catch_up()  # also a command must see what its client has seen elsewhere
+            await self.instance.catalog.catch_up()  # commands too must see DDL that the client saw on another node
         if prepared.executable is None:
             self.routines.bound = None
             try:
@@ -307,7 +312,7 @@ class Session(TransactionControl):
         params, context = prepared.arguments(params), self.statement_context()
         prepared = await admit(self, prepared, context, params)
         executable = prepared.executable
-        if executable is None:  # a rule was made meanwhile
+        if executable is None:  # a rule was created concurrently
             return await dispatch.run(self, prepared, params)
         self.instance.telemetry.count_ordinary_way(executable.way)
         if self.stale is not None:
@@ -327,7 +332,10 @@ class Session(TransactionControl):
         return rows, outcome.complete(len(rows))
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
-        """Run one statement to its end, and commit it unless a block is open. The embedded mode and the node use it."""
+        """Run one statement to completion, and commit unless a transaction block is open.
+
+        Used by the embedded mode and by the node itself.
+        """
         self.begin_statement(text)
         try:
             result = await undone_by(preemptible(self._execute(text, params)), self.fail)
@@ -364,15 +372,16 @@ class Session(TransactionControl):
 
     @property
     def holds_resources(self) -> bool:
-        """Whether it holds something beyond its transaction that only DISCARD ALL or `close` gives up."""
+        """Whether the session holds resources that outlive a transaction, until DISCARD ALL or `close`."""
         if self.cursors or self.sending or self.channels.listening or not self.advisory.is_idle:
             return True
         return self.routines.python.is_running or bool(temporary.schema_of(self))
 
     def try_suspend(self) -> bool:
-        """End the session at once, reset so that it can `resume` with its caches. It then needs no `close`.
+        """End and reset the session without waiting, so that `resume` can reuse it and its caches.
 
-        Returns False if it holds something that takes waiting to give up. The caller then closes it.
+        A suspended session needs no `close`. Returns False if the session holds something that cannot be released
+        without waiting. The caller must then close it.
         """
         if self.in_block or self.has_implicit_transaction or self.holds_resources:
             return False
@@ -383,7 +392,7 @@ class Session(TransactionControl):
             return False
         self.settings.end_transaction(committed=True)
         self.adopt_transaction_defaults()
-        if not self.settings.is_initial:  # a SECURITY DEFINER function has set what the user may not reset
+        if not self.settings.is_initial:  # a SECURITY DEFINER function set a parameter that the user cannot reset
             return False
         self.timer.stop()
         self.forget_statement()
@@ -391,20 +400,20 @@ class Session(TransactionControl):
         return True
 
     def resume(self, origin: Origin) -> None:
-        """Begin a suspended session again, with a new process id, for a client of the same role. Raises: 53300."""
+        """Resume a suspended session, with a new process id, for a client of the same role. Raises: 53300."""
         self.renew(self.instance.process_ids.take(self.instance.sessions), origin)
         self.instance.register(self)
 
     async def close(self) -> None:
-        """Roll back and free everything, because the client is gone. An error or a cancel skips none of the steps."""
+        """Roll back and release everything after a disconnect. Every step runs, even after an error or cancellation."""
         ended = followed_by(self.rollback(), partial(close_cursors, self.cursors))
         await followed_by(followed_by(ended, self._leave), self.routines.python.end)
 
     async def _leave(self) -> None:
-        """Give up advisory locks, channels, statements and temporary tables, even if one of these steps fails."""
+        """Release advisory locks, channels, prepared statements and temporary tables, even if one step fails."""
         self.timer.stop()
         leaving = ExitStack()
-        leaving.callback(self.forget_catalog)  # a session has cycles, so it may be freed long after its end
+        leaving.callback(self.forget_catalog)  # reference cycles may keep the session alive long after it ends
         keeps_locks = self.advisory_holds and temporary.schema_of(self)
         leaving.callback(self.drop_temporary, self.advisory.keep() if keeps_locks else None)
         leaving.callback(self.instance.remove, self)
@@ -416,7 +425,7 @@ class Session(TransactionControl):
             leaving.close()
 
     def drop_temporary(self, unlock: Callable[[], None] | None = None) -> None:
-        """Have the temporary objects of this ended session dropped in the background, and then call `unlock`."""
+        """Drop the temporary objects of this ended session in the background, and then call `unlock`."""
         dropping = temporary.drop_in_background(self, Session)
         if unlock is not None:  # as in PostgreSQL, the next holder of an advisory lock finds the tables gone
             _ = self.instance.tasks.spawn(temporary.unlock_after(dropping, unlock))

@@ -1,7 +1,7 @@
-"""The state of a session: its settings, its view of the catalog, its open transaction, its statements and cursors.
+"""Defines `SessionState`: a session's settings, catalog view, open transaction, prepared statements and cursors.
 
-`Session` adds to `SessionState` the running of statements and the end of transactions. The modules that it calls take
-a `SessionState` where they need more than a few plain arguments. They call back only through `SessionState.runner`.
+`Session` extends it with statement execution and the ending of transactions. The modules that `Session` calls take a
+`SessionState` when they need more than a few plain arguments. They call back only through `SessionState.runner`.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ from shardforge.sql.session.shared.channels import SessionChannels
 from shardforge.sql.session.shared.sequence_use import SequenceUse
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client
 
 
 class SessionState(Process):
-    """The data of one session, and the lookups on it. It begins a transaction, but neither runs nor ends anything."""
+    """A session's data and the lookups on it. It can begin a transaction, but cannot end one or run statements."""
 
     runner: Runner
     routines: Routines
     """Both run statements, so `Session` sets them."""
     function_host: FunctionHost
     exec_host: ExecHost
-    """The whole `Session`, as functions and as the executor see it."""
+    """The full `Session`, through the interfaces that SQL functions and the executor use."""
 
     def __init__(
         self,
@@ -72,43 +72,43 @@ class SessionState(Process):
         super().__init__(process_id, user, database, secret, origin, settings, counts, instance.clock.wall_us())
         self.instance = instance
         self.database_id = database_id
-        """A later database of the same name is another one."""
+        """Distinguishes the session's database from a later one with the same name."""
         self.has_lasting_effects = False
-        """Whether the statement has done what no rollback undoes: it has committed, or changed a session's lock."""
+        """Whether the statement did something that rollback cannot undo: it committed, or changed a session lock."""
         self.irreversible_calls = 0
         """The number of calls whose effects a retry of their statement could neither undo nor replay."""
         self.has_committed = False
         """Whether anything may have been committed since the session began, or since `forget_call`."""
         self.has_repeated_key = False
-        """Whether a transaction was discarded because its commit key was committed before."""
+        """Whether a transaction was discarded because its commit key had already been committed."""
         self.has_shown_writes = False
-        """Whether the client has got rows that may depend on the transaction's own writes."""
+        """Whether the client has received rows that may depend on the transaction's own writes."""
         self.coordinator: Coordinator = instance.store.coordinator
         self.passes_gate = True
-        """Whether it may write only while the cluster takes the writes of clients."""
+        """Whether the session is subject to the write gate, and so can write only while clients can."""
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.muted = False
-        """Whether notices are dropped. They cannot be taken back later: a statement sends them when it waits."""
+        """Whether notices are dropped. They cannot be retracted later, as a waiting statement sends them at once."""
         self.installing = 0
-        """The oid of the extension whose script runs. The client gets only its warnings meanwhile."""
+        """The oid of the extension whose script is running. Meanwhile the client receives only its warnings."""
         self.auditor = Auditor(self)
         self.backends = Backends(instance)
         self.statements = Statements(instance)
         self.statistics = Statistics(instance)
         self.config_changes = instance.live.changes
-        """The state of the configuration that its defaults are from."""
+        """The version of the node's configuration that the session's defaults were taken from."""
         self._modes = settings.modes
-        """The settings that the transaction began with."""
+        """The transaction modes at the time that the transaction began."""
         self._context: ExecContext | None = None
         self._context_version = 0
-        """The version of the catalog at the last `statement_context`."""
+        """The catalog version at the last call of `statement_context`."""
         self._catalog_functions: CatalogFunctions | None = None
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
         self.stale = StaleReading(instance, settings, self._current_catalog, self.reader) if instance.is_stale else None
-        """Its stale reads, if its instance is for those."""
+        """The state of stale reads, if the session's instance serves stale reads."""
         self.bulk = Chooser(instance.workers, settings.bulk_work)
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
@@ -122,7 +122,7 @@ class SessionState(Process):
             self.adopt_transaction_defaults()
 
     def renew(self, process_id: int, origin: Origin) -> None:
-        """Take the identity of another client, under which it is audited and notifies."""
+        """Reuse this session for another client, whose identity is then used for auditing and notifications."""
         super().renew(process_id, origin)
         instance = self.instance
         self.started_us = self.state_us = self.statement_us = instance.clock.wall_us()
@@ -131,7 +131,7 @@ class SessionState(Process):
         self.adopt_transaction_defaults()
 
     def forget_call(self) -> None:
-        """Forget the traces of a call that the next one could see, and that cost nothing to drop."""
+        """Clear the state that one client call could leak to the next, where clearing it costs nothing."""
         self.has_committed = self.has_repeated_key = False
         self.settings.forget_custom()
         self.routines.forget_portals()
@@ -153,7 +153,7 @@ class SessionState(Process):
 
     @property
     def catalog(self) -> CatalogSnapshot:
-        """The catalog that statements are bound to now."""
+        """The catalog that statements are currently bound against."""
         if self.stale is not None and self.stale.schema is not None:
             return self.stale.schema
         if self.overlay is not None:
@@ -166,20 +166,20 @@ class SessionState(Process):
 
     @property
     def search_path(self) -> tuple[str, ...]:
-        """search_path as it is searched."""
+        """The effective search path."""
         return self.names().path
 
     @property
     def access(self) -> Access | None:
-        """The limits of the current user; None: there are none."""
+        """The current user's privileges, or None if the user is unrestricted."""
         return self.names().access
 
     def count_failure(self, error: DatabaseError) -> None:
-        """Count an error for pg_stat_database. Whoever ends its way calls this: the protocol, or a handler."""
+        """Count an error for pg_stat_database. Called where the error is finally handled: the protocol or a handler."""
         self.counts.count_failure(error.sqlstate, self.instance.clock.wall_us())
 
     def may_watch(self, user: str) -> bool:
-        """Whether the current user may see what another role's sessions do."""
+        """Whether the current user is allowed to see the activity of another role's sessions."""
         access = self.access
         if access is None or READ_ALL_STATS in access.roles:
             return True
@@ -187,7 +187,7 @@ class SessionState(Process):
         return role is not None and role.id in access.roles
 
     def names(self) -> Names:
-        """The present scope of names; the same object as long as the scope is the same."""
+        """Return the current name resolution scope. The same object is returned until the scope changes."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.meaning_version:
             self.settings.follow_database(catalog.database)
@@ -197,25 +197,25 @@ class SessionState(Process):
         return known
 
     def forget_rights(self) -> None:
-        """Have the user's rights computed again, although the catalog that statements are bound to is the same."""
+        """Force the user's privileges to be recomputed, even though the catalog used for binding is unchanged."""
         self._known_names = None
 
     def forget_catalog(self) -> None:
-        """Drop all that refers to a snapshot of the catalog. It is made again if it is needed."""
+        """Drop all references to catalog snapshots. The dropped objects are rebuilt on demand."""
         self._context = self._catalog_functions = None
         self._known_names = self._functions_for = None
 
     def note_irreversible(self) -> None:
-        """Keep the running statement from being retried."""
+        """Prevent the running statement from being retried."""
         self.irreversible_calls += 1
         self.has_lasting_effects = True
 
     def scope(self) -> tuple[object, ...]:
-        """The part of a compiled body's key that tells how names are looked up."""
+        """Return the name resolution scope, which is part of the cache key of a compiled routine body."""
         return self.names().scope
 
     def holds(self, dependencies: Dependencies, names: Names | None = None) -> bool:
-        """Whether the objects and the settings are still those that something was bound to."""
+        """Whether the recorded dependencies are still valid: the objects and settings are unchanged since binding."""
         names = names or self.names()
         if dependencies is names.held:
             return True
@@ -228,11 +228,11 @@ class SessionState(Process):
         return dependencies.checked == names.version or not dependencies.broken_by(names.catalog)
 
     def is_fresh(self, prepared: Prepared) -> bool:
-        """Whether a statement's plan still suits."""
+        """Whether a statement's plan is still valid."""
         return self.holds(prepared.dependencies)
 
     def is_current(self, prepared: Prepared) -> bool:
-        """Whether it is fresh, and its context has the present catalog too: a row may name any object."""
+        """Whether the plan is valid and the context's catalog is also current, since a row may refer to any object."""
         return self.has_same_catalog() and self.is_fresh(prepared)
 
     def has_same_catalog(self) -> bool:
@@ -240,9 +240,9 @@ class SessionState(Process):
         return self._context_version == self.names().version
 
     def refreshed(self, prepared: Prepared) -> Prepared:
-        """`prepared`, made again when the catalog or the settings it was bound to have changed since.
+        """Return `prepared`, or a replanned version if the catalog or settings that it depends on have changed.
 
-        Raises ReshapedError when its result columns are no longer the same.
+        Raises ReshapedError if replanning changes the result columns.
         """
         if not prepared.has_plan or self.is_fresh(prepared):
             return prepared
@@ -261,21 +261,21 @@ class SessionState(Process):
 
     @property
     def runs_python(self) -> bool:
-        """Whether functions in Python run here."""
+        """Whether Python functions are enabled on this node."""
         return self.instance.config.sql.python_functions
 
     @property
     def ended(self) -> bool:
-        """Whether its client has gone."""
+        """Whether the session has ended."""
         return self.instance.sessions.get(self.process_id) is not self
 
     def notice(self, severity: str, sqlstate: str, message: str, **fields: Any) -> None:
-        """Queue a notice for the client; `fields` are those of an error."""
+        """Queue a notice for the client. `fields` are the same optional fields that an error has."""
         if not self.muted and (not self.installing or severity in ("WARNING", "INFO")):
             self.notices.append((severity, QueryError(message, sqlstate, **fields)))
 
     def context(self, names: Names | None = None) -> ExecContext:
-        """The context that a statement runs with. It is made once, and brought up to date for each statement."""
+        """Return the execution context. It is created once, and updated for each statement."""
         context = self._context
         if context is None:
             evaluation = EvalContext(
@@ -299,13 +299,13 @@ class SessionState(Process):
         return context
 
     def change_catalog(self, changed: CatalogSnapshot) -> None:
-        """Adopt the catalog that the transaction's DDL has made, and let the running statements notice."""
+        """Install the catalog produced by the transaction's DDL, and signal the change to running statements."""
         self.overlay = changed
         if self._context is not None:
             self._context.ddl_count += 1
 
     def take_keys_read(self) -> int:
-        """The number of keys that its scans have read since the last call."""
+        """Return the number of keys that the session's scans have read since the last call."""
         context = self._context
         if context is None:
             return 0
@@ -314,53 +314,56 @@ class SessionState(Process):
         return keys
 
     def key_at_cursor(self, cursor: str, table: int, place: int, name: str) -> object:
-        """A part of the key of the row that a cursor stands on, for WHERE CURRENT OF. Raises: 34000, 24000."""
+        """Return one component of the key of a cursor's current row, for WHERE CURRENT OF. Raises: 34000, 24000."""
         found = self.cursors.get(cursor)
         if found is None:
             raise QueryError(f'cursor "{cursor}" does not exist', "34000")
         return found.places.key_of(cursor, table, place, name)
 
     def account(self) -> Account:
-        """A new account for rows that outlast their execution. It has to be closed."""
+        """Create a memory account for rows that outlive their execution. The caller must close it."""
         context = self._context
         return (self.context() if context is None else context).account()
 
     def check_privileges(self, prepared: Prepared, names: Names | None = None) -> None:
-        """Raises: 42501 unless the current user may run this statement. `StaleReading.refusal` adds the present."""
+        """Raise 42501 unless the current user may run this statement.
+
+        For stale reads, `StaleReading.refusal` also checks the current privileges.
+        """
         access = (names or self.names()).bound_access
         if access is not None:
             access.check(prepared.needs)
 
     def reader(self) -> Reader:
-        """The roles that the session reads as, for a check against the catalog of another time."""
+        """Return the roles that the session reads as, for a privilege check against another catalog version."""
         catalog = self.catalog
         session_user, user = self.settings.own_roles(catalog)
         return Reader(session_user.id, user.id, self.settings.acting_role(catalog).id, self.routines.definers())
 
     async def past_catalog(self) -> CatalogSnapshot | None:
-        """The catalog of the past timestamp that the transaction has named, if the user needs its rights too."""
+        """Return the catalog at a historical transaction's timestamp, if privileges must be checked there too."""
         transaction = self.transaction()
         if not transaction.names_past or self.reader().is_superuser(self.catalog):
             return None
         timestamp, store = await transaction.read_timestamp(), self.instance.catalog
-        if store.changed <= timestamp and self.overlay is None:  # its own uncommitted grants are of the present only
+        if store.changed <= timestamp and self.overlay is None:  # its own uncommitted grants do not apply to the past
             return None
         return await store.past.at(self.catalog, timestamp)
 
     async def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
-        """Tell the audit log, if it is on, which relations the running statement is about to read or write."""
+        """Report to the audit log, if enabled, which relations the running statement is about to read or write."""
         if self.settings.audit is not None:
             await self.auditor.log_use(kind, needs)
 
     def statement_context(self, names: Names | None = None) -> ExecContext:
-        """The context for a statement that begins now. `has_same_catalog` compares with the catalog of this moment."""
+        """Return the context for a new statement, and record the catalog version for `has_same_catalog`."""
         names = names or self.names()
         self.routines.bound = names.catalog.routines if self.overlay is None else None
         self._context_version = names.version
         return self.context(names)
 
     def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:
-        """The catalog as SQL functions ask it; made again when the catalog or the search path has changed."""
+        """Return the catalog interface for SQL functions. It is rebuilt when the catalog or search path changes."""
         names, known = names or self.names(), self._catalog_functions
         if known is None or self._functions_for is not names:
             self._functions_for = names
@@ -376,33 +379,33 @@ class SessionState(Process):
 
     @property
     def read_only(self) -> bool:
-        """Whether the transaction may not write, by its own choice or because this node or the cluster cannot."""
+        """Whether the transaction is read-only, either by request or because this node or the cluster cannot write."""
         return self.settings.reads_only or self.stale is not None or self.is_barred
 
     @property
     def is_barred(self) -> bool:
-        """Whether the cluster refuses its writes, as a standby and a demoted cluster do."""
+        """Whether the cluster rejects this session's writes, as a standby or a demoted cluster does."""
         return self.coordinator.write_gate.is_shut and self.passes_gate
 
     @property
     def in_recovery(self) -> bool:
-        """Whether it cannot choose to write. Clients take it for a session of a PostgreSQL standby then."""
+        """Whether the session cannot become read-write. To clients it then looks like a PostgreSQL standby."""
         return self.stale is not None or self.is_barred
 
     @property
     def read_only_hint(self) -> str:
-        """The hint for a write that is refused."""
+        """The hint for the error that rejects a write."""
         return self.coordinator.write_gate.hint if self.stale is None else self.stale.hint
 
     def needs_row_check(self) -> bool:
-        """Whether it may see rows that a recovered standby has not compared."""
+        """Whether the session could see rows that a recovered standby has not yet verified."""
         instance = self.instance
         if instance.check_rows is None or not self.passes_gate:
             return False
         return not instance.rows_checked_at or self._older_than_row_check() is not None
 
     def _older_than_row_check(self) -> Transaction | None:
-        """The open transaction, if its snapshot may be older than the rows that were checked."""
+        """Return the open transaction if its snapshot may predate the last row check."""
         transaction, checked_at = self.open_transaction, self.instance.rows_checked_at
         if transaction is None or transaction.isolation is Isolation.READ_COMMITTED:
             return None
@@ -411,25 +414,25 @@ class SessionState(Process):
         return transaction if not checked_at or transaction.snapshot < checked_at else None
 
     async def check_rows(self) -> None:
-        """Raise 57P03 if it would see rows that a recovered standby has not compared."""
+        """Raise 57P03 if the session would see rows that a recovered standby has not yet verified."""
         check = self.instance.check_rows
         if check is not None and self.needs_row_check():
             await check(self.instance, self._older_than_row_check())
 
     def serve_upkeep(self) -> None:
-        """Let a new session of the node's own write also while the cluster is read only."""
+        """Allow a new internal session to write even while the cluster is read-only."""
         self.passes_gate = False
         self.adopt_transaction_defaults()
 
     def adopt_transaction_defaults(self) -> None:
-        """Outside a block, the next transaction has the session's defaults; an implicit one keeps its modes."""
+        """Apply the session's default modes to the next transaction. An open transaction keeps its modes."""
         if self.status == "I" and self._transaction is None:
             if self.stale is None and self.settings.is_barred != self.is_barred:
                 self.settings.bar(self.is_barred)
             self.settings.adopt_transaction_defaults(reads_only=self.in_recovery)
 
     def transaction(self) -> Transaction:
-        """The transaction of the current statement, begun when there is none."""
+        """Return the current statement's transaction, beginning one if necessary."""
         if self._transaction is None:
             self._transaction = self._begin()
         elif self.settings.modes != self._modes:
@@ -438,12 +441,15 @@ class SessionState(Process):
         return self._transaction
 
     def unique_us(self) -> int:
-        """A time since 2000 above all that any process has had. A session of stale reads has only its clock."""
+        """Return a time since 2000 that is later than any that a process has been given before.
+
+        A stale-read session cannot do that, and uses its own clock.
+        """
         now = self.transaction_us if self.instance.is_stale else wait_here(self.coordinator.oracle.next())
         return now - UNIX_EPOCH_TO_2000_US
 
     def take_back(self, transaction: Transaction | None) -> None:
-        """Statements run in this transaction again, which is about to commit; None: that is over."""
+        """Reattach a committing transaction so that statements can run in it again. None detaches it."""
         self._transaction = transaction
 
     def _begin(self) -> Transaction:
@@ -462,39 +468,42 @@ class SessionState(Process):
         return transaction
 
     def note_answer(self, prepared: Prepared) -> None:
-        """Note that the client has got a statement's answer."""
+        """Record that the client has received a statement's result."""
         transaction = self._transaction
         if transaction is not None and transaction.has_written and not self.has_shown_writes:
             self.has_shown_writes = prepared.may_show_writes(self.lock_owner)
 
     def keep_time(self) -> None:
-        """Give the next transaction its time now, unless it has one. Input such as 'now' is about to be read."""
+        """Fix the next transaction's start time, unless already fixed, before input such as 'now' is parsed."""
         if self.status == "I" and self._transaction is None and not self.keeps_time:
             self.set_transaction_time(self.instance.clock.wall_us())
             self.keeps_time = True
 
     def begin_block(self) -> None:
-        """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
+        """Start a transaction block. Earlier statements of the same implicit transaction become part of it."""
         if self._transaction is None and not self.keeps_time:
             self.set_transaction_time(self.statement_us)
         self.status = "T"
 
     @property
     def commits_plainly(self) -> bool:
-        """Whether COMMIT only hands over the writes: no check, cursor, temporary table, key or DDL comes before."""
+        """Whether COMMIT only has to submit the writes.
+
+        That requires no deferred check, cursor, temporary table, commit key or DDL.
+        """
         if self.cursors or self.overlay is not None or self.settings.commit_key or self.names().temporary:
             return False
         return self._context is None or not self._context.deferral
 
     @property
     def has_implicit_transaction(self) -> bool:
-        """Whether statements outside BEGIN have left something to commit: a transaction, DDL or changed settings."""
+        """Whether statements outside a block have left something to commit: a transaction, DDL or changed settings."""
         if self.status != "I":
             return False
         return self._transaction is not None or self.overlay is not None or bool(self.settings.mark())
 
     def _begin_for_channels(self, command: str) -> None:
-        """LISTEN, UNLISTEN and NOTIFY take effect at a commit, so they need a transaction, also without BEGIN."""
+        """Begin a transaction for LISTEN, UNLISTEN or NOTIFY, which take effect at commit even without BEGIN."""
         if self.in_recovery and command != "UNLISTEN":
             raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.read_only_hint)
         self.transaction()

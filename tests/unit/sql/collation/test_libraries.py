@@ -118,7 +118,7 @@ async def test_an_index_whose_library_has_gone_gives_no_wrong_answer_and_reindex
             assert await run(session, FOUND) == [(-1,)]
             assert "t_email_key" not in await plan(session, FOUND)
             await assert_waits_for_reindex(session, TWICE)
-            assert caplog.text.count('table "t" takes no writes at this node') == 1
+            assert caplog.text.count('table "t" cannot be written on this node') == 1
             await run(session, f"reindex table {how} t")
             await assert_index_works(session)
         with machine(OLD):

@@ -50,7 +50,7 @@ async def test_a_shard_key_of_an_earlier_release_is_mended(
             session, "CREATE TABLE t (org text COLLATE any_case, id int, UNIQUE (org, id)) WITH (shard_key = org)"
         )
     await run(session, "INSERT INTO t VALUES ('Acme', 1), ('ACME', 1), ('Acme', 2)")
-    assert 'indexes of table "t" tell the spellings of its shard key apart' in caplog.text
+    assert 'indexes of table "t" distinguish spellings of its shard key' in caplog.text
     assert (await failure(session, mend)).sqlstate == "23505"
     await run(session, "DELETE FROM t WHERE org = 'ACME' COLLATE \"C\"")
     await run(session, mend)

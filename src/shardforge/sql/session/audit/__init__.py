@@ -1,16 +1,16 @@
-"""This package writes the statements of a session to the audit log (docs/guides/audit.md).
+"""Writes a session's statements to the audit log (docs/guides/audit.md).
 
-    auditor     `Auditor`, which follows the statements of one session and numbers their lines
-    entries     decides which lines a statement gets
-    marks       the privileges of the audit role, which mark the relations for the object audit
-    objects     names the objects of a line
-    texts       keeps secrets out of a line
+    auditor     `Auditor`, which tracks the statements of one session and numbers their log lines
+    entries     decides which lines are logged for a statement
+    marks       the audit role's privileges, which select the relations for object auditing
+    objects     formats the object types and names in a line
+    texts       redacts secrets from a line
     row_counts  counts the rows of a result
 
-Each hook tests `Settings.audit` first, so none of this runs for a statement while the log is off.
+Every hook checks `Settings.audit` first, so none of this code runs while auditing is off.
 
-Invariant: a planned statement that gets a line starts only in `Session.run`, after that line is in the file. So a new
-fast path needs no hook, and one that declines causes no second line.
+Invariant: a planned statement that must be logged starts only in `Session.run`, after its line has been written to the
+file. A new fast path therefore needs no hook, and one that declines does not cause a duplicate line.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client

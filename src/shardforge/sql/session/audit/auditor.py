@@ -1,8 +1,8 @@
-"""Follows the statements of one session, and writes their lines.
+"""Tracks the statements of one session and writes their audit log lines.
 
-A query or a change is logged before it runs. A command is logged when it has ended, because only then are its objects
-known. That comes before its answer, and before the commit of its transaction.
-Either way the statement waits until its line is in the file, and fails if that cannot be written.
+Queries and DML are logged before they run. A utility command is logged after it finishes, because its objects are not
+known until then, but before its result is sent and before its transaction commits. In both cases the statement waits
+until its line is in the file, and fails if the line cannot be written.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import output_function
 
 PLANS_MAX: Final = 256
-"""The number of plans whose entries a session remembers."""
+"""The maximum number of plans whose entries a session caches."""
 REPEATED_TEXT_MAX: Final = 10_000
-"""A longer text stands only in the first line of its substatement."""
+"""Statement text longer than this appears only in the first line of its substatement."""
 NAME_MAX: Final = 63
 _NOTICE_FIELDS: Final = (
     *("audit_type", "statement_id", "substatement_id"),
@@ -54,7 +54,7 @@ Line = dict[str, Any]
 
 
 class Audited(Protocol):
-    """A session, as its auditor sees it (`SessionState`)."""
+    """The part of `SessionState` that the auditor uses."""
 
     instance: Instance
     settings: Settings
@@ -78,14 +78,14 @@ class Audited(Protocol):
 
 @dataclass(slots=True)
 class _Statement:
-    """A statement that runs, perhaps inside another one."""
+    """A running statement, possibly nested in another one."""
 
     text: str
     command: str = ""
-    """Its name, if it has no plan."""
+    """The command name, if the statement has no plan."""
     parameters: Sequence[tuple[int, Any]] = ()
     copies_table: bool = False
-    """Whether it is the COPY of a table, or its query. The line of the COPY stands for both."""
+    """Whether this is a COPY of a table, or the query behind one. The line of the COPY covers both."""
     has_steps: bool = False
     logged: set[Entry] = field(default_factory=set)
     lines: list[Line] = field(default_factory=list)
@@ -93,23 +93,23 @@ class _Statement:
 
 
 class Auditor:
-    """The audit of one session. It may be called only while `Settings.audit` is set."""
+    """Audits one session. Call it only while `Settings.audit` is set."""
 
     def __init__(self, session: Audited) -> None:
         self._session = session
         self._running: list[_Statement] = []
         self._outermost: _Statement | None = None
-        """The client's statement. It outlasts `run`, because a query goes on while its rows are fetched."""
+        """The client's top-level statement. It outlives `run`, because a query continues as its rows are fetched."""
         self._began_us = 0
         self._has_secret = False
-        """Whether a part of the client's statement may have had a secret, which it may pass on to the others."""
+        """Whether any part of the top-level statement may contain a secret, which it could pass to other parts."""
         self._statement_id = self._substatement_id = 0
         self._entries: dict[object, list[Entry]] = {}
 
     @property
     def _policy(self) -> Policy:
         policy = self._session.settings.audit
-        assert policy is not None, "each hook tests that first"
+        assert policy is not None, "every hook checks this first"
         return policy
 
     @property
@@ -119,7 +119,7 @@ class Auditor:
     # ---- statements ------------------------------------------------------------------------------
 
     def lets_pass(self, prepared: Prepared) -> bool:
-        """Whether a statement gets no line, so that it may start outside `run`. Its routines may still get some."""
+        """Whether a statement needs no line, and so may start outside `run`. Its routines may still be logged."""
         if self._has_lines(prepared):
             return False
         self._begin(_Statement(prepared.text))
@@ -133,7 +133,7 @@ class Auditor:
     async def run(
         self, prepared: Prepared, params: Sequence[Any], proceed: Callable[..., Awaitable[Outcome]]
     ) -> Outcome:
-        """Log a statement, and run it by `proceed`. That takes `declined`, as `Session.run` does."""
+        """Log a statement and run it by calling `proceed`, which accepts `declined` as `Session.run` does."""
         statement = self._statement_of(prepared, params)
         self._begin(statement)
         self._running.append(statement)
@@ -144,14 +144,14 @@ class Auditor:
 
     def _statement_of(self, prepared: Prepared, params: Sequence[Any]) -> _Statement:
         statement = _Statement(prepared.text or self._current().text, has_steps=prepared.steps is not None)
-        if prepared.variables is None:  # a routine passes all its variables, also those that the statement lacks
+        if prepared.variables is None:  # a routine passes all of its variables, even those the statement does not use
             statement.parameters = list(zip(prepared.parameter_types, params, strict=False))
         if not prepared.has_plan:
             statement.command = command_name(prepared.node)
             statement.copies_table = "relation" in prepared.node.get("CopyStmt", ())
         elif self._running and (outer := self._running[-1]).text == statement.text:
             statement.copies_table = outer.copies_table
-            if outer.has_steps:  # one of the steps that rules make is the statement itself
+            if outer.has_steps:  # one of the steps produced by rules is the original statement
                 statement.logged = outer.logged
         return statement
 
@@ -173,7 +173,7 @@ class Auditor:
         if self._running:
             return self._running[-1]
         statement = self._outermost
-        if statement is None or self._began_us != self._session.statement_us:  # the log was off when it began
+        if statement is None or self._began_us != self._session.statement_us:  # auditing was off when it began
             statement = _Statement(self._session.query)
             self._begin_outermost(statement)
             self._note_secret(statement.text)
@@ -185,7 +185,7 @@ class Auditor:
         session, policy = self._session, self._policy
         try:
             if self._has_lines(prepared):
-                # An outdated plan may name other tables than the next one. The admission logs that one.
+                # A stale plan may refer to different tables than its replacement, which is logged at admission.
                 is_final = session.is_fresh(prepared) and not session.instance.catalog.has_pending_ddl()
                 if is_final:
                     session.check_privileges(prepared)
@@ -211,7 +211,7 @@ class Auditor:
             await self._log(statement, [entry])
             return await proceed()
         may_refuse, had_effects = not is_never_refused(prepared.node), self._session.has_lasting_effects
-        if may_refuse:  # a rollback does not undo every command, so the file is tested first
+        if may_refuse:  # rollback cannot undo every command, so first check that the log is writable
             await self._audit_log.admit()
             await self._audit_log.confirm()
         fields = self._fields(statement)  # the command may change the role and the policy
@@ -220,27 +220,27 @@ class Auditor:
         except BaseException as error:
             self._write(policy, [entry], fields | {"sqlstate": sqlstate_of(error)})
             raise
-        if outcome.tag == "ROLLBACK":  # the COMMIT of a failed block
+        if outcome.tag == "ROLLBACK":  # COMMIT of a failed transaction block
             entry = entry._replace(command=outcome.tag)
         subjects = subjects_of(entry.command, statement.changed) if audit_class == "DDL" else []
         self._write(policy, [entry._replace(object=one) for one in subjects] or [entry], fields)
         has_committed = "AlterSystemStmt" in prepared.node or (self._session.has_lasting_effects and not had_effects)
         if may_refuse and not has_committed:
             await undone_by(self._audit_log.confirm(), outcome.discard)
-        else:  # an error would imply to the client that nothing has happened
+        else:  # an error would wrongly suggest to the client that the command had no effect
             with suppress(DatabaseError, asyncio.CancelledError):
                 await self._audit_log.confirm()
         return outcome
 
-    # ---- what happens inside a statement ---------------------------------------------------------
+    # ---- events inside a statement ---------------------------------------------------------------
 
     async def log_use(self, kind: str, needs: tuple[Need, ...]) -> None:
-        """Log that the running statement is about to read or write relations, unless that is logged already."""
+        """Log that the running statement is about to read or write relations, unless already logged."""
         statement, entries = self._current(), self._entries_of(kind, needs)
         await self._log(statement, [entry for entry in entries if entry.object.name or not statement.copies_table])
 
     async def log_call(self, routine: Routine) -> None:
-        """Log the first call of a user's function or procedure in the running statement."""
+        """Log the first call of a user-defined function or procedure in the running statement."""
         if "FUNCTION" in self._policy.classes and routine.id >= FIRST_USER_OID and routine.result_type != oids.TRIGGER:
             function = Named("FUNCTION", named(self._session.catalog, routine).name)
             await self._log(self._current(), [Entry("SESSION", "FUNCTION", "EXECUTE", function)])
@@ -255,7 +255,7 @@ class Auditor:
     def review_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Sequence[tuple[Change, Descriptor | None]]
     ) -> None:
-        """Note the objects that DDL has changed. Raises: 42501 if only a superuser may change them so."""
+        """Record the objects that DDL has changed. Raises: 42501 if the change requires a superuser."""
         policy, statement = self._policy, self._current()
         if policy.role and self._session.access is not None:
             check_marks_stay(policy.role, before, after, (change for change, _ in each(changes)))
@@ -280,13 +280,13 @@ class Auditor:
         return entries
 
     async def _log(self, statement: _Statement, entries: Sequence[Entry]) -> None:
-        """Write the lines that a statement lacks, and wait until they are in the file. Raises: 53000."""
+        """Write the lines not yet logged for a statement, and wait until they are in the file. Raises: 53000."""
         if new := [entry for entry in entries if entry not in statement.logged]:
             await self._audit_log.admit()
             lines = self._write(self._policy, new, self._fields(statement))
             await self._audit_log.confirm()
             statement.lines = statement.lines or lines
-            statement.logged.update(new)  # only now, or a routine could catch the error and retry without a line
+            statement.logged.update(new)  # not earlier, or a routine could catch the error and retry unlogged
 
     def _log_refusal(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
         if new := [entry for entry in entries if entry not in statement.logged]:
@@ -294,7 +294,7 @@ class Auditor:
             statement.logged.update(new)
 
     def _fields(self, statement: _Statement) -> Line:
-        """Who runs the statement, and its text."""
+        """Return the fields that identify the user and the connection, and the statement's text."""
         session, policy = self._session, self._policy
         fields: Line = {
             "user": session.user,
@@ -324,7 +324,7 @@ class Auditor:
         return text
 
     def _write(self, policy: Policy, entries: Sequence[Entry], fields: Line) -> list[Line]:
-        """Write the lines of one substatement. Only what has lines gets a number, so a gap shows a lost line."""
+        """Write the lines of one substatement. Only logged statements are numbered, so a gap means a lost line."""
         if not self._substatement_id:
             self._statement_id += 1
         self._substatement_id += 1
@@ -361,7 +361,7 @@ def _without_text(line: Line) -> Line:
 
 
 def _as_notice(line: Line) -> str:
-    """A line in pgaudit's CSV."""
+    """Format a line in pgaudit's CSV format."""
     parameters = _csv(line["parameters"]) if "parameters" in line else "<not logged>"
     values = [*(line[name] for name in _NOTICE_FIELDS), line.get("statement", "<not logged>"), parameters]
     return "AUDIT: " + _csv([*values, line["rows"]] if "rows" in line else values)

@@ -1,6 +1,7 @@
-"""Decides which lines a statement gets, by pgaudit's classes. PURE.
+"""Decides which audit lines are logged for a statement, using pgaudit's classes. PURE.
 
-The privileges that a plan needs say what it reads and writes, also below views and inside WITH.
+The relations that a plan reads and writes are derived from the privileges that it requires. That covers the relations
+underlying views and those inside WITH.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ _STATEMENTS: Final = {
     ),
 }
 _CLASSES: Final = {f"{name}Stmt": kind for kind, names in _STATEMENTS.items() for name in names.split()}
-"""The classes of parse nodes. Any other is DDL."""
+"""Maps a parse node name to its audit class. Unlisted nodes are DDL."""
 _OWN_SETTINGS: Final = ("pgaudit.", "monitoring.audit_")
 _CHANGES: Final = {"a": "INSERT", "w": "UPDATE", "d": "DELETE"}
 
 
 class Entry(NamedTuple):
-    """The part of a line that says what was done."""
+    """The part of an audit line that describes the action."""
 
     audit_type: str
     audit_class: str
@@ -44,7 +45,7 @@ class Entry(NamedTuple):
 
 
 def class_of(statement: Node) -> str:
-    """The class of a statement that has no plan."""
+    """Return the audit class of a statement that has no plan."""
     ((name, node),) = statement.items()
     if name == "PrepareStmt":
         return class_of(node["query"])
@@ -56,16 +57,16 @@ def class_of(statement: Node) -> str:
 
 
 def is_never_refused(statement: Node) -> bool:
-    """Whether a command runs although its line cannot be written.
+    """Whether a command is allowed to run even if its line cannot be written.
 
-    Transactions must be able to end, and a superuser must be able to change the audit's settings.
+    Transactions must be able to end, and a superuser must be able to change the audit settings.
     """
     setting = statement.get("VariableSetStmt") or statement.get("AlterSystemStmt", {}).get("setstmt", {})
     return "TransactionStmt" in statement or setting.get("name", "").lower().startswith(_OWN_SETTINGS)
 
 
 def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: Sequence[Need]) -> list[Entry]:
-    """The lines of a query or a change. `kind` is 'select', 'insert' and so on."""
+    """Return the audit entries of a query or DML statement. `kind` is 'select', 'insert' and so on."""
     uses: dict[int, list[Need]] = {}
     for need in needs:
         if need.kind in ("r", "s", "c"):
@@ -89,13 +90,16 @@ def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: 
 
 
 def _commands(kind: str, needs: Sequence[Need]) -> list[str]:
-    """What a statement does to one relation. FOR UPDATE needs the right to update, but on no column."""
+    """Return the commands that a statement applies to one relation.
+
+    FOR UPDATE is not an UPDATE: it requires the update privilege, but on no particular column.
+    """
     rights = {need.right for need in needs if need.right != "w" or need.columns or kind == "update"}
     return [command for right, command in _CHANGES.items() if right in rights] or ["SELECT"]
 
 
 def _without_relations(kind: str, entries: Sequence[Entry]) -> list[Entry]:
-    """The line for a whole statement. A query gets further ones for the changes in its WITH."""
+    """Return one entry for the whole statement. A query gets additional entries for the DML in its WITH clause."""
     changes = dict.fromkeys(entry.command for entry in entries if entry.audit_class == "WRITE")
     if kind != "select" and changes:  # the INSERT that fills the table of CREATE TABLE AS counts as its query
         return [Entry("SESSION", "WRITE", kind.upper())]

@@ -1,4 +1,8 @@
-"""The privileges of the audit role mark the relations and columns whose use is logged. PURE."""
+"""Implements object auditing, in which the audit role's privileges select what is logged. PURE.
+
+A privilege that is granted to the audit role on a relation or column is called a mark. Any use of that privilege is
+logged.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +17,13 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def audit_roles(catalog: CatalogSnapshot, name: str) -> frozenset[int]:
-    """The audit role, and the roles whose privileges it inherits. PUBLIC is not among them."""
+    """Return the audit role and the roles whose privileges it inherits, excluding PUBLIC."""
     role = catalog.role_named(name)
     return frozenset() if role is None else memberships(catalog, role, inherited=True)
 
 
 def _marks(relation: object, roles: frozenset[int]) -> set[tuple[int, str]]:
-    """Each marked column with its right. Column 0 stands for the whole relation."""
+    """Return a (column, privilege) pair for each mark. Column 0 represents the whole relation."""
     if not roles or not isinstance(relation, Table | View | Sequence):
         return set()
     lists = {0: grants_of(relation), **({} if isinstance(relation, Sequence) else relation.column_acls)}
@@ -28,7 +32,7 @@ def _marks(relation: object, roles: frozenset[int]) -> set[tuple[int, str]]:
 
 
 def is_marked(relation: object, needs: Iterable[Need], roles: frozenset[int]) -> bool:
-    """Whether one of these uses of a relation is logged. A use without columns, as by count(*), meets any column."""
+    """Whether any of these uses of a relation is audited. A use without columns (count(*)) matches any column."""
     marks = _marks(relation, roles)
     return any(
         right == need.right and (not column or not need.columns or column in need.columns)
@@ -38,7 +42,7 @@ def is_marked(relation: object, needs: Iterable[Need], roles: frozenset[int]) ->
 
 
 def check_marks_stay(name: str, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[Change]) -> None:
-    """Raises: 42501 if the changes end the audit of a relation or column that still exists."""
+    """Raise 42501 if the changes would stop the auditing of a relation or column that still exists."""
     roles = audit_roles(before, name)
     if not roles <= audit_roles(after, name):
         raise QueryError(f'must be superuser to change the audit role "{name}"', "42501")

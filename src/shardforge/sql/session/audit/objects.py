@@ -1,4 +1,4 @@
-"""The types and names of objects, as pgaudit writes them. PURE."""
+"""Formats object types and names as pgaudit does. PURE."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name
 
 _PARTS: Final = {"INDEX": "indexes", "TRIGGER": "triggers", "POLICY": "policies", "RULE": "rules"}
-"""The objects that are stored in a field of their relation."""
+"""The object types that are stored inside their relation's descriptor, with the field that holds them."""
 
 
 class Named(NamedTuple):
-    """The object of a line."""
+    """The type and name of the object in an audit line."""
 
     type: str = ""
     name: str = ""
@@ -30,13 +30,13 @@ class Changed(NamedTuple):
     """An object that DDL has changed. `verb` is CREATE, ALTER or DROP."""
 
     identity: tuple[int, str]
-    """The oid of its descriptor, and its name if it is only a part of that."""
+    """The oid of the object's descriptor, and the object's name if it is only a part of that descriptor."""
     verb: str
     object: Named
 
 
 def named(catalog: CatalogSnapshot, found: Descriptor | VirtualTable) -> Named:
-    """An object's type, and its name with its schema."""
+    """Return an object's type and schema-qualified name."""
     if isinstance(found, VirtualTable):
         return Named("VIEW" if found.kind == "v" else "TABLE", quote_qualified(found.schema, found.name))
     if isinstance(found, Role | Database | Schema | Extension):
@@ -50,7 +50,7 @@ def _qualified(catalog: CatalogSnapshot, schema_id: int, name: str) -> str:
 
 
 def changed_by(command: str, catalog: CatalogSnapshot, old: Descriptor | None, new: Descriptor | None) -> list[Changed]:
-    """The objects that one step of a command changes. `catalog` has `new`, or else `old`."""
+    """Return the objects that one step of a command changes. `catalog` contains `new`, or `old` for a drop."""
     found, kind = new or old, command.rpartition(" ")[2]
     if found is None:
         return []
@@ -75,7 +75,10 @@ def _verb(old: object, new: object) -> str:
 
 
 def subjects_of(command: str, changed: Sequence[Changed]) -> list[Named]:
-    """The objects that a command is about. DROP TABLE also alters the tables that it refers to, but drops none."""
+    """Return the objects to log for a command, excluding side effects.
+
+    For example, DROP TABLE also alters the tables that it references, but they are not logged as dropped.
+    """
     alike = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
-    last = {one.identity: one.object for one in changed}  # a materialized view begins as a table
+    last = {one.identity: one.object for one in changed}  # a materialized view is first created as a table
     return list(dict.fromkeys(last[one.identity] for one in alike or changed))

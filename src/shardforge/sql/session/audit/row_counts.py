@@ -19,7 +19,7 @@ def count_rows(outcome: Outcome, report: Callable[[int], None]) -> None:
 
 
 class _Counted:
-    """Passes batches on. A generator would not close its source if it were closed before its first batch."""
+    """Counts and forwards batches. A generator would not close its source if closed before the first batch."""
 
     def __init__(self, batches: AsyncIterator[list[Row]], report: Callable[[int], None]) -> None:
         self._batches = batches

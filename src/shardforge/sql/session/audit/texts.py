@@ -1,6 +1,7 @@
-"""Keeps secrets out of the statements of the audit log. PURE.
+"""Redacts secrets from statement text in the audit log. PURE.
 
-Unlike the other logs, this one cuts no long text: a user could push what matters beyond the cut.
+Unlike the other logs, the audit log never truncates long text, because a user could hide the relevant part beyond the
+cutoff.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Final
 from shardforge.sql.parse.lexemes import constants_and_comments
 
 SEARCHED_MAX: Final = 20_000
-"""A longer text counts as secret, because the search does not yield."""
+"""Longer text is treated as secret without being searched, because the search would block the event loop."""
 
 _SECRET: Final = re.compile(
     r"pass(?:w|phrase)|pwd|secret|token|credential|(?<!primary )(?<!foreign )key|scram-sha"
@@ -25,13 +26,13 @@ _SETTING: Final = re.compile(
 
 
 def may_be_secret(text: str) -> bool:
-    """Whether a statement or a value speaks of a password, a key or a connection string."""
+    """Whether a statement or value may contain a password, a key or a connection string."""
     return len(text) > SEARCHED_MAX or _SECRET.search(text.lower()) is not None
 
 
 def shown_text(text: str, *, with_values: bool, is_command: bool) -> str:
-    """The text for a line. Only `with_values` does it keep its constants and comments."""
-    if with_values and not _EXECUTE.search(text):  # the text of an EXECUTE does not say what its values are for
+    """Return the statement text to log. Constants and comments are removed unless `with_values` is set."""
+    if with_values and not _EXECUTE.search(text):  # the text of an EXECUTE does not reveal what its values are for
         return text.strip()
     pieces, done = [], 0
     for kind, start, end, _ in constants_and_comments(text):
@@ -42,5 +43,5 @@ def shown_text(text: str, *, with_values: bool, is_command: bool) -> str:
 
 
 def _without_secret_value(setting: re.Match[str]) -> str:
-    """SET takes a value also in the form of a name."""
+    """Redact the value of a sensitive SET, which can be written as an identifier instead of a constant."""
     return f"{setting[1]}?" if may_be_secret(setting[0]) else setting[0]

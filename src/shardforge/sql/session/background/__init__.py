@@ -1,7 +1,8 @@
-"""This package holds the node's background work that needs a session of its own.
+"""Background jobs of the node that need a session of their own.
 
-analysis         evaluates the expressions of indexes for a table's statistics
+analysis         evaluates index expressions for a table's statistics
+conversions      converts catalog definitions that were stored by earlier releases
 integrity        checks constraints and indexes against the rows
-library_checks   checks whether another version of ICU has made the keys of an index
+library_checks   checks whether an index's keys were built by a different version of ICU
 rebuilds         rebuilds indexes and generated columns after the results of their functions have changed
 """

@@ -1,4 +1,4 @@
-"""Makes a table's statistics in the background, in a session of its own if indexes have expressions."""
+"""Computes a table's statistics in the background, using an internal session if it has expression indexes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.sampling import Sample
 
 EXPRESSIONS_SECONDS: Final = 30.0
-"""The time for a table's index expressions. One may never return, and the other tables must not wait for ever."""
+"""Timeout for evaluating a table's index expressions, so that one that never returns cannot block other tables."""
 
 
 async def summarize(
@@ -33,7 +33,7 @@ async def summarize(
     owner = instance.catalog.current(database).role_by_id(SUPERUSER)
     assert owner is not None, "the first role cannot be dropped"
     session = Session(instance, user=owner.name, database=database)
-    instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
+    instance.remove(session)  # not counted as a database user, so DROP DATABASE does not wait for it
     await followed_by(_evaluate(session, table, analysis), session.close)
     return analysis.statistics
 
@@ -47,4 +47,4 @@ async def _evaluate(session: Session, table: Table, analysis: Analysis) -> None:
         async with asyncio.timeout(EXPRESSIONS_SECONDS):
             await run_preemptible(add_computed_indexes, ddl, table, analysis)
     except QueryError, TimeoutError:
-        return  # the columns and the plain indexes have their statistics
+        return  # the statistics of the columns and plain indexes are already complete

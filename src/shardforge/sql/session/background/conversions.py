@@ -1,4 +1,4 @@
-"""The controller's job that converts the definitions of earlier releases, after an upgrade or a restore."""
+"""A controller job that converts catalog definitions stored by earlier releases, after an upgrade or a restore."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ from shardforge.sql.session.session import Session
 from shardforge.versions import NEWEST, ClusterVersion
 
 POLL_SECONDS: Final = 1.0
-"""How often it asks whether the cluster's version has risen, or a standby was promoted, while there is work."""
+"""Interval at which the job polls for a cluster version increase or a standby promotion while work remains."""
 _LOCK_TIMEOUT: Final = "200ms"
-"""It gives way to a user's DDL before the search for deadlocks could end that."""
+"""Short enough that the job gives up before deadlock detection could abort a user's DDL."""
 
 log = logging.getLogger("shardforge.catalog")
 
 
 class Conversions:
-    """Converts one object in each transaction."""
+    """Converts the definitions, one object per transaction."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._store = instance.catalog
         self._due = asyncio.Event()
         self._examined: dict[int, tuple[int, ClusterVersion]] = {}
-        """The version of each object that stays as it is, and the cluster's. So the log names it once."""
+        """The object and cluster versions at which each object was last examined, so that it is logged only once."""
 
     def job(self) -> Job:
-        """Begin to watch the catalog, and declare the job."""
+        """Subscribe to catalog changes and return the job."""
         self._store.listeners.append(self._published)
         return Job("definitions", Lifetime.CONTROLLER, lambda: preemptible(self._round()), self._due.wait, at_once=True)
 
@@ -62,7 +62,7 @@ class Conversions:
         version = self._store.coordinator.cluster_version
         if self._waiting(version):
             await self._convert_all(version)
-        if version < NEWEST:  # expressions wait for the raise
+        if version < NEWEST:  # expressions cannot be converted until the cluster version is raised
             await self._instance.clock.sleep(POLL_SECONDS)
             self._due.set()
 
@@ -74,7 +74,7 @@ class Conversions:
             try:
                 session = upkeep_session(self._instance, catalog, lock_timeout=_LOCK_TIMEOUT)
                 await followed_by(self._convert(session, holder, version), session.close)
-            except DatabaseError as error:  # one locked object must not hold the others up
+            except DatabaseError as error:  # one locked object must not block the others
                 failures.append(error)
         if failures:
             raise failures[0]

@@ -1,10 +1,10 @@
-"""Checks the tables of all databases, each at a snapshot of its own (`sql.ddl.integrity`).
+"""Runs the integrity check (`sql.ddl.integrity`) on the tables of all databases, each at its own snapshot.
 
-DDL that waits for a table lock makes all writers wait behind it. So the first attempt gives its table locks up as soon
-as it has its snapshot. Only if DDL comes between, the next attempt keeps them.
+DDL that waits for a table lock blocks all writers queued behind it. The first attempt therefore releases its table
+locks as soon as it has a snapshot. Later attempts, which are needed only if DDL intervenes, keep their locks.
 
-Invariant: findings count only if the definitions were the same before the snapshot and after the last read. The keys of
-a dropped index or a truncated table are removed without regard to snapshots.
+Invariant: findings are reported only if the definitions were the same before the snapshot and after the last read. This
+matters because the keys of a dropped index or a truncated table are removed regardless of open snapshots.
 """
 
 from __future__ import annotations
@@ -35,23 +35,23 @@ _SETTINGS: Final = {
     "default_transaction_isolation": "repeatable read",
     "default_transaction_read_only": "on",
     "lock_timeout": "30s",
-    "row_security": "off",  # a function that policies would mislead fails instead
+    "row_security": "off",  # a function that would see filtered rows fails instead
 }
 _INHERITED: Final = ("search_path", "timezone", "datestyle", "intervalstyle", "default_text_search_config")
-"""The defaults of the cluster and of the database on which the result of a user's function may depend."""
+"""Cluster and database defaults that can affect the result of a user-defined function."""
 
 
 class _PinnedDdl(Ddl):
-    """Keeps its first catalog, because others may drop what it is reading."""
+    """A `Ddl` that keeps its initial catalog, because other sessions may drop the objects that it is reading."""
 
     @property
     def catalog(self) -> CatalogSnapshot:
-        """The catalog that goes with the snapshot."""
+        """The catalog that matches the snapshot."""
         return self._read
 
 
 class IntegrityCheck:
-    """One run over all tables that exist when it begins, except the temporary ones."""
+    """One integrity check of all non-temporary tables that exist when it starts."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -60,7 +60,7 @@ class IntegrityCheck:
         self.checked = 0
 
     async def run(self) -> None:
-        """Check one table after the other. The caller makes this preemptible. Raises DatabaseError."""
+        """Check the tables one at a time. The caller must run this preemptibly. Raises DatabaseError."""
         store = self._instance.catalog
         await store.catch_up()
         catalogs = [store.current(database.name) for database in store.databases()]
@@ -90,7 +90,7 @@ class IntegrityCheck:
             findings = await followed_by(self._attempt(session, oid, keeps_locks=attempt > 0), session.close)
             if findings is not None:
                 return findings
-        raise QueryError("its definition has changed during each attempt", "55006")
+        raise QueryError("its definition changed during every attempt", "55006")
 
     def _session(self, catalog: CatalogSnapshot) -> Session:
         role = catalog.role_by_id(SUPERUSER)
@@ -99,13 +99,13 @@ class IntegrityCheck:
         inherited = {name: value for name, value in given.items() if name.lower() in _INHERITED}
         settings = Settings({"session_authorization": role.name, **inherited, **_SETTINGS})
         session = Session(self._instance, user=role.name, database=catalog.database.name, settings=settings)
-        self._instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
+        self._instance.remove(session)  # not counted as a database user, so DROP DATABASE does not wait for it
         session.adopt_transaction_defaults()
         session.muted = True
         return session
 
     async def _attempt(self, session: Session, oid: int, *, keeps_locks: bool) -> list[Finding] | None:
-        """Check a table once. Return None if DDL has come between."""
+        """Check a table once. Returns None if concurrent DDL invalidated the attempt."""
         store = self._instance.catalog
         session.begin_statement("")
         context = begin_ddl(session)
@@ -125,7 +125,7 @@ class IntegrityCheck:
         return findings if self._involved(session.database_id, oid) == tables else None
 
     async def _locked(self, session: Session, oid: int) -> list[Table]:
-        """Lock the tables of a check. It holds no lock while it waits, so no migration can deadlock with it."""
+        """Lock the tables involved in a check. It holds no locks while waiting, so it cannot deadlock with DDL."""
         locks, owner = self._instance.catalog.locks, session.lock_owner
         while True:
             tables = self._involved(session.database_id, oid)

@@ -1,11 +1,11 @@
-"""Checks in the background which ICU library has made the keys of older indexes (`sql.ddl.indexes.libraries`).
+"""Determines in the background which ICU library built the keys of older indexes (`sql.ddl.indexes.libraries`).
 
-Every process watches the catalog, because each may have other libraries. The first one that finds a fitting library
-records it for all.
+Every process watches the catalog, because each may have different libraries. The first process that finds a matching
+library records it in the catalog for all of them.
 
-Invariant: from the moment at which a process knows an unchecked table, its statements on that table wait for the check.
-They wait at a lock of this process alone (`check_lock`), so `lock_timeout` and the search for deadlocks apply.
-Without the lock nothing goes wrong either: an unchecked index is not read, and refuses writes.
+Invariant: as soon as a process sees an unchecked table, its statements on that table wait for the check. They wait on a
+process-local lock (`check_lock`), so `lock_timeout` and deadlock detection apply. The lock is not needed for
+correctness: an unchecked index is never read, and rejects writes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ log = logging.getLogger("shardforge.catalog")
 
 
 class LibraryChecks:
-    """The checks of one process. They end with the other work of its catalog."""
+    """Runs the checks of one process. They are stopped together with the catalog's other background tasks."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -47,13 +47,13 @@ class LibraryChecks:
         self._running_limit = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._running: set[TableId] = set()
         self._unfit: dict[TableId, tuple[object, ...]] = {}
-        """The tables that no library of this process fits, with their `_keys_of`. Another check would find the same."""
+        """Tables that match no library of this process, with their `_keys_of`. Rechecking would not help."""
         self._reported: dict[TableId, list[str]] = {}
         self._misplaced: set[int] = set()
-        """The tables whose misplaced indexes have been reported."""
+        """Tables already reported for indexes in which equal values can be stored apart (see `is_misplaced`)."""
 
     async def begin(self) -> None:
-        """Start to check the existing tables, and each table that changes later. Call this before serving clients."""
+        """Start checking the existing tables and any table that changes later. Call this before serving clients."""
         self._catalog.listeners.append(self._published)
         await preemptible(self._consider_all())
 
@@ -73,7 +73,7 @@ class LibraryChecks:
         return None if catalog is None else catalog.table_by_id(oid)
 
     def _is_due(self, table: Table) -> bool:
-        """Whether the table needs a check, and the result could be stored."""
+        """Whether the table needs a check and the result can be stored."""
         may_store = META_SHARD not in self._catalog.coordinator.frozen
         return may_store and is_unchecked(table) and self._unfit.get(table.id) != _keys_of(table)
 
@@ -93,7 +93,7 @@ class LibraryChecks:
             self._report(table)
 
     def _block_statements(self, oid: TableId) -> LockOwner:
-        """Make the table's statements wait until the returned owner releases its lock."""
+        """Block statements on the table until the returned owner releases its lock."""
         barrier = LockOwner()
         self._catalog.locks.grant(barrier, check_lock(oid), TableLockMode.ACCESS_EXCLUSIVE)
         return barrier
@@ -107,7 +107,7 @@ class LibraryChecks:
         self._consider(database, oid)  # the table may have changed during the check
 
     async def _attempt(self, database: int, oid: TableId, barrier: LockOwner) -> bool:
-        """Check a table once, and then let its statements go on. Return False if the check has failed."""
+        """Check a table once, and then unblock its statements. Returns False if the check failed."""
         try:
             async with self._running_limit:
                 catalog, table = self._catalog.snapshot_of(database), self._table(database, oid)
@@ -115,8 +115,8 @@ class LibraryChecks:
                     session = upkeep_session(self._instance, catalog, lock_timeout="0")
                     await followed_by(self._record(session, table, barrier), session.close)
         except DatabaseError as error:
-            # The error's message may have values of rows.
-            log.warning("the keys of table %d are not checked yet: %s", oid, error.sqlstate)
+            # Log only the SQLSTATE, because the message may contain row values.
+            log.warning("could not check the keys of table %d, will retry: %s", oid, error.sqlstate)
             return False
         finally:
             self._catalog.locks.release_all(barrier)
@@ -133,23 +133,23 @@ class LibraryChecks:
         if is_unchecked(checked):
             self._unfit[table.id] = _keys_of(checked)
         elif not all(is_current(order) for index in stored_indexes(checked) for order in index.recorded_orders):
-            log.warning('table "%s" depends on a library ICU of the system until REINDEX', checked.name)
+            log.warning('table "%s" depends on a system ICU library until REINDEX', checked.name)
 
     def _report(self, table: Table) -> None:
-        """Warn the operator of a table that this node cannot write rightly, before a client finds that out."""
+        """Warn the operator about a table that this node cannot write correctly, before a client runs into it."""
         if table.id not in self._misplaced and any(is_misplaced(table, index) for index in stored_indexes(table)):
             self._misplaced.add(table.id)
-            log.warning('indexes of table "%s" tell the spellings of its shard key apart until REINDEX', table.name)
+            log.warning('indexes of table "%s" distinguish spellings of its shard key until REINDEX', table.name)
         lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
         if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
             lacking.append("the bounds of its partitions")
         if lacking != self._reported.get(table.id, []):
             self._reported[table.id] = lacking
             if lacking:
-                message = 'table "%s" takes no writes at this node, which lacks the library ICU of %s'
+                message = 'table "%s" cannot be written on this node, which lacks the ICU library used by %s'
                 log.warning(message, table.name, " and ".join(lacking))
 
 
 def _keys_of(table: Table) -> tuple[object, ...]:
-    """Return a value that changes whenever any keys of the table are made anew."""
+    """Return a value that changes whenever any of the table's keys are rebuilt."""
     return table.storage_id, table.partitions, [index.number for index in table.indexes]

@@ -1,6 +1,8 @@
-"""The controller's job that raises the databases' revisions, and rebuilds what is stale (docs/internals/semantics.md).
+"""A controller job that rebuilds stale indexes and columns, and raises each database's semantics revision.
 
-Invariant: the work that remains follows from the catalog alone, so the next controller continues it.
+A stored result is stale if the functions that computed it now return different results (docs/internals/semantics.md).
+
+Invariant: the remaining work can be derived from the catalog alone, so a new controller resumes it.
 """
 
 from __future__ import annotations
@@ -40,25 +42,25 @@ from shardforge.sql.stored.staleness import expressions_of, has_stale_key, misse
 from shardforge.versions import NEWEST
 
 POLL_SECONDS: Final = 1.0
-"""How often it checks whether waiting work can start."""
+"""Interval at which the job checks whether pending work can start."""
 RETRY_SECONDS: Final = 10.0
-"""The shortest pause after a failure that the rows cause. It is ten times the attempt's duration if that is more."""
+"""Minimum backoff after a failure caused by the data. The backoff is ten times the attempt's duration if longer."""
 CALL_SECONDS: Final = 15.0
-"""How often it looks at the running call of a user's function. One that it sees twice fails the attempt."""
+"""Interval for sampling the running call of a user-defined function. Seeing one call twice fails the attempt."""
 _FIRST_TIMEOUT_MS: Final = 200
-"""It gives way to a user's DDL before the search for deadlocks could end that. Each failure doubles the timeout."""
+"""Initial lock timeout: the job gives up before deadlock detection could abort a user's DDL. Doubles per failure."""
 _TIMEOUT_MS_MAX: Final = 600_000
 _BLOCKING_TIMEOUT_MS_MAX: Final = 1_000
-"""The limit for work that ends under an exclusive lock, because statements queue behind its request."""
+"""Maximum timeout for work that needs an exclusive lock, because statements queue behind the lock request."""
 _LASTING: Final = ("0A", "22", "23", "2B", "2F", "38", "39", "42", "54", "P0")
-"""The classes of SQLSTATE that rows and definitions cause. Somebody has to change those."""
+"""SQLSTATE classes caused by rows or definitions. Such errors persist until a user changes those."""
 _NAMED_MAX: Final = 10
 
 log = logging.getLogger("shardforge.catalog")
 
 
 class _EndlessCallError(DatabaseError):
-    """A call of a user's function has outlasted `CALL_SECONDS`."""
+    """A call of a user-defined function ran for longer than `CALL_SECONDS`."""
 
 
 class _Steps:
@@ -70,9 +72,10 @@ class _Steps:
         self._seconds = timeout_ms / 1000
 
     async def run[T](self, work: Callable[[Ddl], Awaitable[T]]) -> T:
-        """Raises: 55P03 if it has given way to a user's DDL, behind which other statements queue.
+        """Run `work` in its own transaction.
 
-        Raises 54000 if a function does not return, so that the other tables get their turn.
+        Raises 55P03 if it aborts to unblock a user's DDL, behind which other statements queue. Raises 54000 if a
+        function does not return, so that the job can move on to the other tables.
         """
         session, locks = self._open(), self._store.locks
 
@@ -89,7 +92,7 @@ class _Steps:
             while True:
                 await self._clock.sleep(self._seconds)
                 if locks.holds_up_writers(session.lock_owner):
-                    raise DatabaseError("the rebuild has given way to a statement", "55P03")
+                    raise DatabaseError("the rebuild was aborted because it blocked a statement", "55P03")
 
         async def limit_calls() -> T:
             while True:
@@ -110,45 +113,45 @@ class _Steps:
 
 
 class _Work(NamedTuple):
-    """One thing to bring up to date."""
+    """One object to bring up to date."""
 
     name: str
     run: Callable[[_Steps], Awaitable[object]]
     is_of_keys: bool = False
-    """Whether it can be done before the database's revision rises."""
+    """Whether it only rebuilds keys, and so can run before the database's revision is raised."""
     blocks: bool = False
     """Whether it takes an exclusive lock."""
 
 
 @dataclass(slots=True)
 class _Failure:
-    """The failed attempts at one piece of work."""
+    """The retry state of a work item that has failed."""
 
     since: float
     retry_at: float = 0.0
     timeout_ms: int = _FIRST_TIMEOUT_MS
     report: str = ""
-    """Empty until the status shows the failure."""
+    """The text for the cluster status. Empty until the failure is reported."""
     is_lasting: bool = False
-    """Whether somebody has to change rows or definitions. A wait for a lock ends by itself, however long it takes."""
+    """Whether a user must change rows or definitions. A lock wait, however long, is transient."""
 
 
 class Rebuilds:
-    """Works on one table at a time, and continues with the others after a failure."""
+    """The rebuild job. It processes one table at a time, and continues with the others after a failure."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._store = instance.catalog
         self._due = asyncio.Event()
         self._databases = {database.id for database in self._store.databases()}
-        """The databases whose tables all have to be examined."""
+        """Databases whose tables must all be examined."""
         self._tables: set[tuple[int, TableId]] = set()
         self._callers: set[tuple[int, TableId]] = set()
-        """The examined tables that store results of users' functions. A new body can make those stale."""
+        """Examined tables that store results of user-defined functions. A new function body can make them stale."""
         self._failures: dict[str, _Failure] = {}
 
     def job(self) -> Job:
-        """Begin to watch the catalog, and declare the job."""
+        """Subscribe to catalog changes and return the job."""
         self._store.listeners.append(self._published)
         return Job(
             "rebuilds",
@@ -175,7 +178,7 @@ class Rebuilds:
             self._due.set()
 
     async def _round(self) -> None:
-        """Raises: 55000 with the names of what cannot be rebuilt, which the cluster's status then shows."""
+        """Run all pending work. Raises 55000, naming what cannot be rebuilt, for display in the cluster status."""
         while True:
             self._due.clear()
             while not (self._store.coordinator.cluster_version >= NEWEST and may_change_catalog(self._instance)):
@@ -197,9 +200,9 @@ class Rebuilds:
             await self._instance.clock.sleep(POLL_SECONDS)
 
     def _waiting(self) -> list[tuple[CatalogSnapshot, _Work]]:
-        """The work that can be done next.
+        """Return the work that can run next.
 
-        Keys come before the raise of their database's revision, so their indexes stay in use throughout.
+        Keys are rebuilt before their database's revision is raised, so that their indexes remain usable throughout.
         """
         while self._databases:
             if (catalog := self._store.snapshot_of(self._databases.pop())) is not None:
@@ -210,7 +213,7 @@ class Rebuilds:
             works = [] if catalog is None else list(_work_on(catalog, oid))
             if catalog is not None and works:
                 found += [(catalog, work) for work in works if work.is_of_keys or catalog.database.revision >= NEWEST]
-            elif self._store.snapshot_of(database) is catalog:  # else the table may have changed meanwhile
+            elif self._store.snapshot_of(database) is catalog:  # otherwise the table may have changed meanwhile
                 self._tables.discard((database, oid))
                 if catalog is not None and _calls_routines(catalog.table_by_id(oid)):
                     self._callers.add((database, oid))
@@ -237,11 +240,11 @@ class Rebuilds:
             now, failure.is_lasting = self._now(), error.sqlstate.startswith(_LASTING)
             if failure.is_lasting:
                 failure.retry_at = now + max(RETRY_SECONDS, 10 * (now - began))
-            else:  # statements may have queued behind its request, and get ten times as long to run
+            else:  # statements may have queued behind the lock request, so let them run for ten times the timeout
                 failure.retry_at = now + (10 * timeout_ms / 1000 if work.blocks else POLL_SECONDS)
             failure.timeout_ms = min(2 * failure.timeout_ms, _TIMEOUT_MS_MAX)
             if failure.is_lasting or now - failure.since >= FAILING_SECONDS:
-                # The error's message may have values of rows.
+                # Omit the error message, because it may contain row values.
                 reason = "duplicate keys" if error.sqlstate == "23505" else "an error"
                 reason = error.message if isinstance(error, _EndlessCallError) else reason
                 report = f"{work.name}: {reason} ({error.sqlstate})"
@@ -263,9 +266,9 @@ def _calls_routines(table: Table | None) -> bool:
 
 
 def _work_on(catalog: CatalogSnapshot, oid: TableId) -> Iterator[_Work]:
-    """The work that a table needs. A rewrite keeps its indexes as they are, so it comes first."""
+    """Yield the work that a table needs. Table rewrites come first, because they leave the indexes unchanged."""
     table = catalog.table_by_id(oid)
-    if table is None or table.temporary_session:  # only its own session can use a temporary table
+    if table is None or table.temporary_session:  # a temporary table is accessible only to its own session
         return
     schema = catalog.schema_by_id(table.schema_id)
     name = f'table "{schema.name if schema else ""}.{table.name}" in database "{catalog.database.name}"'
@@ -299,7 +302,10 @@ async def _raise_revision(known: Database, ddl: Ddl) -> None:
 
 
 async def _rebuild(index: IndexId, steps: _Steps) -> None:
-    """Build a twin and exchange the entries. The twin is dropped whatever happens, so that no writer pays for it."""
+    """Build a second copy of the index (its twin) and swap their entries.
+
+    The twin is dropped even after a failure, so that writers do not have to maintain it.
+    """
     twin = await steps.run(lambda ddl: reindex.declare_twin(ddl, index, in_background=True))
     if twin is None:
         return
@@ -307,7 +313,7 @@ async def _rebuild(index: IndexId, steps: _Steps) -> None:
         await steps.run(lambda ddl: concurrently.start_writing(ddl, twin))
         await steps.run(lambda ddl: stale.fill_and_exchange(ddl, index, twin))
     except DatabaseError:
-        with suppress(DatabaseError):  # it is a leftover then
+        with suppress(DatabaseError):  # it is then cleaned up later as a leftover
             await _drop(twin, steps)
         raise
     await _drop(twin, steps)

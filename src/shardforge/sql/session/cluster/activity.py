@@ -1,4 +1,4 @@
-"""A process's part of pg_stat_activity and of the views of progress and replication."""
+"""Collects one process's rows for pg_stat_activity and for the progress and replication views."""
 
 from __future__ import annotations
 
@@ -20,16 +20,19 @@ from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
 from shardforge.versions import ClusterVersion
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
-"""Other processes see so much of a statement's text."""
+"""Maximum length of the statement text that is sent to other processes."""
 
 _BUCKETS_OF_0_6: Final = 17
-"""The latencies of release 0.6.0 end at ten seconds."""
+"""The number of latency buckets in release 0.6.0, whose histogram ends at ten seconds."""
 _SUBSCRIPTION: Final = re.compile("subscription", re.IGNORECASE)
 _SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection\b", re.IGNORECASE | re.DOTALL)
 
 
 def shown_query(session: Process, characters_max: int | None = QUERY_CHARACTERS_MAX) -> str:
-    """A session's statement as others may see it. The connection string of a subscription may have a password."""
+    """Return a session's statement for display.
+
+    A subscription's connection string may contain a password, and is cut off.
+    """
     query = session.query[:characters_max]
     if _SUBSCRIPTION.search(query) is None:
         return query
@@ -38,23 +41,23 @@ def shown_query(session: Process, characters_max: int | None = QUERY_CHARACTERS_
 
 
 class Doing(NamedTuple):
-    """The sessions of one process, and the waits there of any process's transactions."""
+    """The sessions of one process, and the lock waits in that process by transactions of any process."""
 
     sessions: list[tuple[Activity, int | None]]
-    """Each session with its transaction."""
+    """Each session with its transaction id."""
     waits: dict[int, str]
     """The kind of lock that each transaction waits for."""
 
 
 class Progressing(NamedTuple):
-    """The long statements of one process, each with its session's process id and user."""
+    """The progress of one process's long-running statements, each with its session's process id and user."""
 
     copies: list[tuple[int, str, CopyProgress]]
     builds: list[tuple[int, str, IndexProgress]]
 
 
 def _number(session: Process) -> int:
-    """It is 0 for a transaction that has not asked for one."""
+    """Return the number of the session's transaction, or 0 if none has been allocated."""
     return 0 if session.open_transaction is None else session.open_transaction.number
 
 
@@ -95,7 +98,7 @@ async def _progressing(instance: Instance, _: None) -> Progressing:
     running = instance.catalog.progress.items()
     found = [(pid, instance.user_of(sessions[pid]), one) for pid, one in running if pid in sessions]
     if instance.vectors is not None:
-        found += [(0, "", one) for one in instance.vectors.progress()]  # no session builds them
+        found += [(0, "", one) for one in instance.vectors.progress()]  # these builds have no session
     return Progressing(
         [(pid, user, one) for pid, user, one in found if isinstance(one, CopyProgress)],
         [(pid, user, one) for pid, user, one in found if isinstance(one, IndexProgress)],
@@ -112,7 +115,7 @@ async def _details(instance: Instance, _: None) -> dict[int, Details]:
 
 
 async def samples_of_others(instance: Instance, after: int) -> dict[NodeId, list[Sample]]:
-    """The other processes' readings of their counters after a moment."""
+    """Return the counter samples that the other processes took after the given time."""
     if instance.membership is None or instance.membership.calls.are_understood(_RECENT_SAMPLES.method):
         return await _RECENT_SAMPLES.ask_nodes(instance, after)
     found, buckets = await _SAMPLES.ask_nodes(instance, None), len(LATENCY_BOUNDS) + 1

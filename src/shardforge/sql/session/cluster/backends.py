@@ -1,4 +1,4 @@
-"""Other sessions of the cluster, as a session counts, interrupts and examines them."""
+"""Lets a session count, inspect, cancel and terminate the other sessions in the cluster."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
 
 ENDING_SECONDS: Final = 1.0
-"""How long a process waits for sessions to end before it answers that they use a database."""
+"""How long a process waits for sessions to end before it reports that they are using a database."""
 AGAIN_SECONDS: Final = 0.1
-"""Between two looks at a session whose process cannot be asked to wait for its end."""
+"""Polling interval for a session whose process cannot be asked to wait until the session ends."""
 
 
 class Backends:
-    """The sessions of all processes, by their process ids."""
+    """Operations on the sessions of all processes, addressed by process id."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
 
     async def identify(self, process_id: int) -> tuple[str, int] | None:
-        """A session's user and the start of its last statement; None if there is no such session."""
+        """Return a session's user and the start time of its last statement, or None if there is no such session."""
         found = await _IDENTITY.ask_home(self._instance, process_id, process_id)
         return found[0] if found else None
 
     async def interrupt(self, process_id: int, identity: tuple[str, int], *, terminate: bool) -> bool:
-        """Cancel the statement that `identify` has seen, or end its session. False if there is no such session."""
+        """Cancel the statement that `identify` saw, or terminate its session. Returns False if the session is gone."""
         return bool(await _INTERRUPT.ask_home(self._instance, process_id, (process_id, *identity, terminate)))
 
     async def has_ended(self, process_id: int, seconds: float) -> bool:
-        """Wait for the end of a session, but no longer than `seconds`. Return whether it has come."""
+        """Wait up to `seconds` for a session to end, and return whether it did."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while await self.identify(process_id) is not None:
@@ -46,20 +46,20 @@ class Backends:
         return True
 
     async def users_of(self, database: str) -> dict[int, str]:
-        """The user of each session in a database."""
+        """Return the user of each session in a database, by process id."""
         found = await DOING.ask_all(self._instance, 0)
         return {one.pid: one.user for doing in found for one, _ in doing.sessions if one.database == database}
 
     async def statements_of(self, txns: list[TxnId]) -> list[tuple[int, int, str]]:
-        """Each of these transactions that is still open, with its session and its statement."""
+        """Return (transaction, process id, statement) for each of these transactions that is still open."""
         homes = dict.fromkeys(map(incarnation_of, txns))
         answers = await asyncio.gather(*(_STATEMENTS.ask_one(self._instance, home, list(txns)) for home in homes))
         return [one for found in answers for one in found or ()]
 
     async def blocking(self, process_id: int) -> list[int]:
-        """The sessions that one waits for: they hold a lock that it wants, or have asked for it before.
+        """Return the sessions that block this one: those that hold a lock that it wants, or are queued ahead of it.
 
-        A deadlock is broken first, so that nobody sees one, just as on a single node.
+        Any deadlock is resolved first, so that callers never observe one, just as on a single node.
         """
         instance = self._instance
         txn = await _WAITER.ask_home(instance, process_id, process_id)
@@ -69,26 +69,26 @@ class Backends:
         if await _SEARCH.ask_home(instance, process_id, txn):
             return await self.blocking(process_id)
         owners = {txn: pid for found in await _OWNERS.ask_all(instance, blockers) for txn, pid in found.items()}
-        return sorted({-one if one < 0 else owners.get(one, 0) for one in blockers})  # 0: no session is left
+        return sorted({-one if one < 0 else owners.get(one, 0) for one in blockers})  # 0 means that the session is gone
 
     async def count_of(self, user: str) -> int:
-        """How many sessions a role has."""
+        """Return the number of sessions of a role."""
         return sum(await _OF_ROLE.ask_all(self._instance, user))
 
     async def count_in(self, database: str) -> int:
-        """How many sessions a database has."""
+        """Return the number of sessions in a database."""
         return sum(await _OF_DATABASE.ask_all(self._instance, (database, 0, 0.0)))
 
     async def reload(self) -> bool:
-        """Have every process read its configuration again; whether all could."""
+        """Make every process reload its configuration, and return whether all of them succeeded."""
         return all(await RELOAD.ask_all(self._instance, None))
 
     async def inbox_usage(self) -> float:
-        """How full the fullest inbox of notifications is, from 0 to 1."""
+        """Return the usage of the fullest notification inbox, from 0 to 1."""
         return max(await _USAGE.ask_all(self._instance, None))
 
     async def using(self, database: str, but: int, seconds: float) -> int:
-        """How many sessions but one use a database, and go on doing so for some seconds."""
+        """Return how many sessions other than `but` still use a database after waiting up to `seconds`."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while True:
@@ -108,7 +108,7 @@ async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> b
     session = instance.node_sessions().get(process_id)
     if session is None or instance.user_of(session) != user:
         return False
-    if not terminate and session.statement_us != statement_us:  # a late message must not cancel a later statement
+    if not terminate and session.statement_us != statement_us:  # a delayed request must not cancel a later statement
         return True
     return instance.interrupt_session(session, terminate)
 
@@ -131,7 +131,7 @@ async def _waiter(instance: Instance, process_id: int) -> int:
 
 
 def waiting_transaction(instance: Instance, process_id: int) -> int:
-    """The session's transaction if it may wait for a lock, or else 0."""
+    """Return the session's transaction if it may be waiting for a lock, otherwise 0."""
     txn, search = instance.transaction_of(process_id), instance.deadlocks
     if txn is None:
         return 0
@@ -166,7 +166,7 @@ async def _of_database(instance: Instance, question: tuple[str, int, float]) -> 
     while True:
         others = [one for pid, one in instance.sessions.items() if pid != but and one.database == database]
         for session in others:
-            if but and session.is_spare:  # the asking session needs the database for itself
+            if but and session.is_spare:  # the requesting session needs exclusive use of the database
                 instance.interrupt_session(session, True)
         left = len(others)
         if not left or loop.time() >= end:

@@ -1,6 +1,6 @@
-"""The holders and waiters of locks, as people see them in pg_locks and `cluster status --locks`.
+"""Lists lock holders and waiters for pg_locks and `cluster status --locks`.
 
-Keys are not decoded for anything else; here it is told to which table one belongs, where its prefix says so.
+Row lock keys are decoded only far enough to find their table, where the key prefix identifies one.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ from shardforge.txn.store import Store
 
 LISTED_MAX = 1000
 SENT_MAX: Final = 50_000
-"""A process sends all its waiters to another, but at most this number of held row locks, and of advisory ones."""
+"""Maximum number of held row locks, and of held advisory locks, that a process sends. All waiters are sent."""
 
 
 class Locks(NamedTuple):
-    """The locks that one process knows. The last field of each says whether it is granted."""
+    """The locks in one process. The last field of each entry is true if the lock is granted."""
 
     tables: list[tuple[int, int, int, bool]]
     rows: list[tuple[bytes, int, int, bool]]
     advisory: list[AdvisoryLock]
     row_count: int
     owners: dict[int, int]
-    """The session of each of its transactions."""
+    """Maps each transaction of the process to its session's process id."""
 
 
 class LockView:
-    """The locks of the cluster. It asks the other processes when it is made, so it needs preemptible work."""
+    """The locks of the whole cluster. The constructor waits for other processes, so it must run preemptibly."""
 
     def __init__(self, instance: Instance, held_max: int = SENT_MAX) -> None:
         self._instance = instance
         self._others = wait_here(LOCKS.ask_others(instance, held_max))
 
     def row_count(self) -> int:
-        """How many rows are locked."""
+        """Return the number of locked rows."""
         return sum(map(len, _row_tables(self._instance))) + sum(other.row_count for other in self._others)
 
     def tables(self) -> Iterator[tuple[int, int, int, bool]]:
-        """(pid, table oid, mode, granted) of every lock and waiter."""
+        """Return (pid, table oid, mode, granted) for every table lock and waiter."""
         return chain(_tables(self._instance), *(other.tables for other in self._others))
 
     def rows(self, *snapshots: CatalogSnapshot) -> Iterator[RowLock]:
-        """Every row lock and waiter; tables are looked for in the snapshots."""
+        """Yield every row lock and waiter. Tables are looked up in the given catalog snapshots."""
         finders = [table_finder(snapshot.tables()) for snapshot in snapshots]
         pids = self._instance.transaction_owners()
         for other in self._others:
@@ -104,7 +104,7 @@ LOCKS: Final = Question("locks", int, Locks, _locks)
 
 
 def document(instance: Instance) -> dict[str, Any]:
-    """All locks on tables and rows as a JSON object: waiters first, and about `LISTED_MAX` of each kind."""
+    """Return table and row locks as a JSON object, with waiters first and about `LISTED_MAX` of each kind."""
     view = LockView(instance, LISTED_MAX)
     snapshots = [instance.catalog.current(database.name) for database in instance.catalog.databases()]
     names: dict[int, str] = {table.id: table.name for snapshot in snapshots for table in snapshot.tables()}
@@ -126,7 +126,7 @@ def document(instance: Instance) -> dict[str, Any]:
 
 
 def _most_wanted[L: tuple[Any, ...]](locks: Iterable[L], held_max: int) -> Iterator[L]:
-    """Every waiter, and the first holders."""
+    """Yield every waiter and the first `held_max` holders."""
     held = 0
     for lock in locks:
         granted = lock[-1]

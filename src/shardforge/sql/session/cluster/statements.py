@@ -1,4 +1,4 @@
-"""The metrics of statements, added up over all processes, for pg_stat_statements and the console."""
+"""Aggregates per-statement metrics over all processes, for pg_stat_statements and the console."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from shardforge.versions import ClusterVersion
 
 
 class Statements:
-    """The cluster's metrics, as a session reads and resets them."""
+    """Reads and resets the statement metrics of the whole cluster on behalf of a session."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
 
     async def counted(self, may_watch: Callable[[str], bool]) -> Counted:
-        """The sums. Statements of roles that the reader may not watch have neither text nor id."""
+        """Return the totals. Text and query id are hidden for roles whose activity the reader may not see."""
         found = await _COUNTED.ask_all(self._instance, None)
         sums = summed(each([one for process in found for one in process.statements]))
         shown = [one if may_watch(one.identity.user) else _hidden(one) for one in each(sums)]
         return Counted(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
 
     async def misses(self) -> dict[Identity, Counter[str]]:
-        """How often each statement was planned, by the reason."""
+        """Return how often each statement had to be planned, by the reason for the plan cache miss."""
         sums: dict[Identity, Counter[str]] = {}
         for process in await _MISSES.ask_all(self._instance, None):
             for identity, misses in each(process):
@@ -37,7 +37,7 @@ class Statements:
         return sums
 
     async def work(self, window: int) -> dict[Identity, Work]:
-        """The work of the statements that ran in the last `window` minutes, or ever."""
+        """Return the work done by each statement in the last `window` minutes, or over all time."""
         sums: dict[Identity, Work] = {}
         for process in await _WORK.ask_all(self._instance, window):
             for identity, work in each(process):
@@ -45,18 +45,18 @@ class Statements:
         return sums
 
     async def example(self, which: Identity) -> Example | None:
-        """A run of a statement that has a plan, if a process that answers has kept one."""
+        """Return an example execution of a planned statement, if any responding process has recorded one."""
         own = await _example(self._instance, which)
         found = own or [one for others in await _EXAMPLE.ask_others(self._instance, which) for one in others]
         return found[0] if found else None
 
     async def reset(self, which: Identity) -> None:
-        """Forget the statements that agree with `which` wherever that is not empty."""
+        """Reset the metrics of the statements that match all non-empty fields of `which`."""
         await _RESET.ask_all(self._instance, which)
 
 
 async def begin_minute(table: StatementTable, minute: int) -> None:
-    """Have a process's tallies note their counts, if the minute is a new one."""
+    """If a new minute has started, make each of the process's tallies record its current counts."""
     if minute > table.minute:
         table.minute = minute
         if table.tallies:
@@ -73,7 +73,7 @@ def _hidden(one: StatementMetrics) -> StatementMetrics:
 
 
 def _tallies(instance: Instance) -> Iterator[tuple[Identity, Tally]]:
-    """The process's tallies, each with the present name of its role. Those of dropped roles have none."""
+    """Yield the process's tallies, each with its role's current name, which is empty for a dropped role."""
     names = {str(role.id): role.name for role in instance.catalog.of_roles().roles()}
     for tally in each(list(instance.telemetry.statements.tallies.values())):
         yield tally.identity._replace(user=names.get(tally.user, "")), tally

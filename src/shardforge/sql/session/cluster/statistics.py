@@ -1,6 +1,6 @@
-"""The counters of tables, databases and logs: each process keeps its own, and a reader adds them up.
+"""Aggregates the counters of tables, databases and logs. Each process has its own, and readers sum them.
 
-A process that does not answer is left out of the sums, and misses a reset.
+A process that does not respond is omitted from the sums, and misses any reset.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ _PARTS_MAX: Final = 4
 
 type _Values = tuple[int, int, int, int, int]
 type Others = Callable[[], Iterable[int] | None]
-"""Gives the numbers that a statement will probably ask for next, which are fetched at once. None means all."""
+"""Returns the ids that a statement will probably request next, so that they can be prefetched. None means all."""
 
 
 class Counters(NamedTuple):
-    """The counters of one process for relations and transactions."""
+    """One process's counters for relations and transactions."""
 
     relations: dict[int, _Values]
-    """They are by oid, as `Counts.values` gives them."""
+    """By oid, in the order of `Counts.values`."""
     committed: dict[str, int]
     rolled_back: dict[str, int]
 
 
 class Totals(NamedTuple):
-    """The counters of one process for sessions, the log and subscriptions."""
+    """One process's counters for sessions, the Raft logs and subscriptions."""
 
     databases: dict[int, SessionMetrics]
     log: LogTotals
@@ -48,12 +48,12 @@ class Totals(NamedTuple):
 
 
 class Reset(NamedTuple):
-    """The counters that begin at 0 again."""
+    """Selects the counters to reset."""
 
     relations: list[int]
     database: int = 0
     views: Sequence[str] = ()
-    """The views of the whole cluster, as pg_stat_reset_shared names them."""
+    """Cluster-wide views, by the names that pg_stat_reset_shared accepts."""
 
 
 def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
@@ -61,9 +61,9 @@ def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
 
 
 class _Fetched[V]:
-    """Values by a number, of which a statement fetches only those that it wants.
+    """A per-statement cache of values by id, which fetches only the ids that the statement needs.
 
-    A statement that keeps asking for others gets all of them, so that it does not wait for other processes in each row.
+    After repeated misses it fetches all values, so that the statement does not wait for other processes on every row.
     """
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class _Fetched[V]:
         self._has_all = False
 
     def get(self, number: int, others: Others, fetch: Callable[[list[int] | None], Mapping[int, V]]) -> V | None:
-        """The value of a number; None if there is none. `fetch` takes the wanted numbers, or None for all."""
+        """Return the value for an id, or None if there is none. `fetch` takes the ids to fetch, or None for all."""
         if not self._has_all and number not in self._values:
             wanted = others() if self._parts_left else None
             if wanted is None:
@@ -86,11 +86,11 @@ class _Fetched[V]:
 
 
 def all_others() -> None:
-    """The `Others` of a statement that reads about all relations."""
+    """The `Others` for a statement that reads the counters of all relations."""
 
 
 class Reading:
-    """One look at the counters of all processes. Each kind is fetched when it is first needed."""
+    """One reading of the counters of all processes. Each kind of counter is fetched on first use."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -125,23 +125,23 @@ class Reading:
         return self._all_totals
 
     def relations(self, oids: Iterable[int], others: Others) -> list[int]:
-        """The sums for these tables or indexes, in the order of `Counts.values`."""
+        """Return the sums for these tables or indexes, in the order of `Counts.values`."""
         found = [values for oid in oids for values in self._relations.get(oid, others, self._fetch_relations) or ()]
         return _sums(found, Counts().values())
 
     def activity(self, number: int, others: Others) -> TableActivity:
-        """The changes and samples of the table with a number in keys."""
+        """Return the change and ANALYZE counters of the table with this storage number."""
         return self._activity.get(number, others, self._fetch_activity) or TableActivity()
 
     def transactions(self, database: str) -> tuple[int, int]:
-        """How many were committed, and how many rolled back."""
+        """Return the numbers of committed and of rolled back transactions."""
         found = self._counters()
         return sum(one.committed.get(database, 0) for one in found), sum(
             one.rolled_back.get(database, 0) for one in found
         )
 
     def sessions(self, database: int) -> SessionMetrics:
-        """The sums for a database, with the latest of each moment."""
+        """Return the sums for a database. For timestamps, the latest value is used."""
         found = [one.databases[database] for one in self._totals() if database in one.databases]
         return SessionMetrics(*_sums(found, SessionMetrics()))._replace(
             last_damage_us=max((one.last_damage_us for one in found), default=0),
@@ -149,20 +149,20 @@ class Reading:
         )
 
     def log(self) -> LogTotals:
-        """What all replicas have written to their logs."""
+        """Return the totals that all replicas have written to their Raft logs."""
         return LogTotals(*_sums((one.log for one in self._totals()), NO_LOG))
 
     def reset_us(self, view: str) -> int:
-        """When a view of the whole cluster was last reset; 0: never."""
+        """Return when a cluster-wide view was last reset, or 0 if it never was."""
         return max(one.views_reset_us.get(view, 0) for one in self._totals())
 
     def subscription_errors(self, subscription: int) -> int:
-        """How many attempts of a subscription's worker have failed."""
+        """Return the number of failed attempts of a subscription's worker."""
         return sum(one.subscription_errors.get(subscription, 0) for one in self._totals())
 
 
 def counted_oids(relations: Iterable[Relation]) -> list[int]:
-    """The oids of the tables among some relations, and those of their indexes."""
+    """Return the oids of the tables among these relations, and of their indexes."""
     tables = [found for found in relations if isinstance(found, Table)]
     return [oid for table in each(tables) for oid in (table.id, *(index.id for index in table.indexes))]
 
@@ -175,24 +175,24 @@ def _in_schema_of(catalog: CatalogSnapshot, oid: int) -> list[int]:
 
 
 class Statistics:
-    """The cluster's counters and files, as the functions of one session read and reset them."""
+    """Lets the SQL functions of one session read and reset the cluster's counters, and list its files."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._kept: tuple[int, Reading] | None = None
 
     def relation(self, catalog: CatalogSnapshot, oid: int, statement_us: int) -> list[int]:
-        """The sums for a table or an index. A statement asks the processes once for all of a schema."""
+        """Return the sums for a table or index. A statement fetches the counters of a whole schema in one request."""
         if self._kept is None or self._kept[0] != statement_us:
             self._kept = statement_us, Reading(self._instance)
         return self._kept[1].relations([oid], partial(_in_schema_of, catalog, oid))
 
     def forget(self) -> None:
-        """Have `relation` ask again."""
+        """Invalidate the counters cached by `relation`."""
         self._kept = None
 
     async def reset(self, *, relations: Sequence[int] = (), database: int = 0, views: Sequence[str] = ()) -> None:
-        """Let counters begin at 0 in all processes."""
+        """Reset counters in all processes."""
         self.forget()
         await _RESET.ask_all(self._instance, Reset(list(relations), database, list(views)))
 
@@ -205,7 +205,7 @@ class Statistics:
         return sorted(one for process in await _SPILL_FILES.ask_all(self._instance, None) for one in process)
 
 
-# ---------------------------------------------------------------- the answers of one process
+# ---------------------------------------------------------------- request handlers
 
 
 async def _counters(instance: Instance, _: None) -> Counters:
@@ -223,7 +223,7 @@ async def _of_relations(instance: Instance, oids: list[int]) -> dict[int, _Value
 
 
 def _metrics(counts: DatabaseCounts, open_us: int) -> SessionMetrics:
-    """`open_us` is the time of the sessions that have not ended."""
+    """Convert counters to metrics. `open_us` is the accumulated time of the sessions that are still open."""
     metrics = SessionMetrics(*(getattr(counts, name) for name in SessionMetrics._fields))
     return metrics._replace(session_us=metrics.session_us + open_us)
 

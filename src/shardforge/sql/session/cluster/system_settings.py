@@ -1,9 +1,11 @@
-"""The settings of ALTER SYSTEM and the cluster's role: one row of the meta shard, and a copy in every process.
+"""Stores and distributes the ALTER SYSTEM settings and the cluster's role (primary, standby or demoted).
 
-A process reads the row when it has joined the roster, and when it is told to. It also does when the roster has changed,
-because whoever wrote the row may have died before it told anybody.
-A process shuts its `WriteGate` when it reads a role that takes no writes, and while it cannot learn its role.
-It admits no client while it may lack the stored login and audit rules (`lacks_rules`).
+Both are stored in one row of the meta shard, and every process keeps a copy. A process reads the row after joining the
+roster, and whenever it is notified of a change. It also rereads the row when the roster changes, because the writer may
+have died before it sent the notifications.
+
+A process closes its `WriteGate` when it reads a role that does not accept writes, and while it cannot determine its
+role. It accepts no clients while it may be missing the stored login and audit rules (`lacks_rules`).
 """
 
 from __future__ import annotations
@@ -34,8 +36,8 @@ _ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING)
 _AGAIN_SECONDS: Final = 0.5
 _AGAIN_SECONDS_MAX: Final = 8.0
 _HINTS: Final = {
-    ClusterRole.STANDBY: "This cluster is a standby. Write to the cluster that it follows.",
-    ClusterRole.DEMOTED: "This cluster was demoted. Write to the cluster that has taken its place.",
+    ClusterRole.STANDBY: "This cluster is a standby. Write to its primary.",
+    ClusterRole.DEMOTED: "This cluster was demoted. Write to the new primary.",
 }
 
 log = logging.getLogger("shardforge.node")
@@ -45,40 +47,40 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     version: int = 0
     settings: dict[str, str] = {}
     role: ClusterRole = ClusterRole.PRIMARY
-    """A primary stores none."""
+    """Omitted from the stored row for a primary."""
 
 
 async def read_settings(instance: Instance) -> None:
-    """Let the stored settings count in this process. Raises DatabaseError."""
+    """Read the stored settings and apply them to this process. Raises DatabaseError."""
     try:
         await _read(instance)
-    except StorageError as error:  # what is left of a damaged catalog must stay readable
+    except StorageError as error:  # the intact parts of a corrupt catalog must remain readable
         _do_without(instance, error)
 
 
 def lacks_rules(instance: Instance) -> bool:
-    """Whether stored login or audit rules may exist that this process could not read, and is not told to ignore."""
+    """Whether there may be stored login or audit rules that this process could not read and must not ignore."""
     return not instance.has_settings and instance.config.cluster.alter_system
 
 
 async def _read_altered(instance: Instance) -> None:
-    """As `read_settings`, after ALTER SYSTEM: the former settings are no fallback."""
+    """Like `read_settings`, but after ALTER SYSTEM, when falling back to the previous settings is not allowed."""
     try:
         await _read(instance)
     except StorageError as error:
-        if META_SHARD not in instance.store.coordinator.frozen:  # else nothing could be written
+        if META_SHARD not in instance.store.coordinator.frozen:  # if it is frozen, nothing can have been written
             instance.has_settings = False
         _do_without(instance, error)
 
 
 def _do_without(instance: Instance, error: StorageError) -> None:
-    """Go on without the row until it can be read. Only a process that knows its role takes writes meanwhile."""
+    """Continue without the row, and retry reading it. Meanwhile writes are accepted only if the role is known."""
     log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
     coordinator = instance.store.coordinator
-    if instance.is_stale or META_SHARD in coordinator.frozen:  # these refuse all writes themselves
+    if instance.is_stale or META_SHARD in coordinator.frozen:  # both already reject all writes
         return
     if not instance.knows_role.is_set():
-        hint = f"This node cannot read whether its cluster takes writes: {error.message}. {error.hint}"
+        hint = f"This node cannot determine whether its cluster accepts writes: {error.message}. {error.hint}"
         coordinator.write_gate.shut(hint.rstrip())
     if instance.rereading is not None:
         instance.rereading.cancel()
@@ -107,7 +109,7 @@ async def _read(instance: Instance) -> None:
 
 
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
-    """Keep this process's copy up to date, until its membership ends."""
+    """Keep this process's copy up to date until its membership ends."""
     known = set(membership.roster)
     job = Job("settings", Lifetime.INCARNATION, partial(read_settings, instance), None, backoff=(_AGAIN_SECONDS, 1.0))
 
@@ -123,28 +125,28 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
 
 
 async def change_settings(instance: Instance, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
-    """Store what `change` makes of the settings, and return when every process has them. Raises DatabaseError."""
+    """Apply `change` to the stored settings, and return once every process has them. Raises DatabaseError."""
     try:
         await transact(instance.store.coordinator, lambda transaction: write_settings(transaction, change))
-    finally:  # a commit that has failed may have happened all the same
+    finally:  # a commit that reported an error may still have taken effect
         await announce_settings(instance)
 
 
 async def write_settings(transaction: Transaction, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
-    """Write what `change` makes of the settings. `announce_settings` has to follow the commit."""
+    """Apply `change` to the settings in this transaction. Call `announce_settings` after the commit."""
     stored = await _locked(transaction)
     transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, settings=change(stored.settings))))
 
 
 async def announce_settings(instance: Instance) -> None:
-    """Return when every process has read the stored settings. Raises DatabaseError."""
+    """Notify all processes, and return once each has read the stored settings. Raises DatabaseError."""
     assert instance.membership is not None, "only a member writes"
     await _read_altered(instance)
     await instance.membership.calls.everywhere(_ALTERED, None)
 
 
 def settings_in(row: bytes | None) -> dict[str, str]:
-    """The settings that the stored row holds."""
+    """Decode the settings from the stored row."""
     return {} if row is None else unpack(row, _Stored).settings
 
 
@@ -156,10 +158,12 @@ async def _locked(transaction: Transaction) -> _Stored:
 async def change_role(
     instance: Instance, choose: Callable[[Transaction, ClusterRole], Awaitable[ClusterRole]]
 ) -> Timestamp:
-    """Store the role that `choose` makes of the present one, and return a timestamp when every process has it.
+    """Store the role that `choose` returns for the current one, and return a timestamp once every process has it.
 
-    If the role takes no writes, no commit of a client has a later timestamp, or will get one. A living process has
-    waited for its commits. One that is declared dead instead commits only what had its timestamp before (rule R8).
+    If the new role does not accept writes, no client commit has, or will ever get, a later timestamp than the returned
+    one. Every live process has drained its in-flight commits. A process that is declared dead instead can only commit
+    transactions that already had their timestamps (rule R8).
+
     Raises DatabaseError.
     """
     membership, coordinator = instance.membership, instance.store.coordinator
@@ -173,11 +177,11 @@ async def change_role(
 
     try:
         await transact(coordinator, write)
-    finally:  # a commit that has failed may have happened all the same
+    finally:  # a commit that reported an error may still have taken effect
         await _read_new_role(instance)
         await membership.calls.everywhere(_ROLE_CHANGED, None)
     await coordinator.write_gate.drained()
-    return await coordinator.oracle.reach(INFINITY)  # a load may have reserved a timestamp of the future
+    return await coordinator.oracle.reach(INFINITY)  # a bulk load may have reserved a future timestamp
 
 
 async def _read_new_role(instance: Instance) -> None:

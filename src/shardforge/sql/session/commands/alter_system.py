@@ -1,4 +1,4 @@
-"""ALTER SYSTEM: a key of the configuration, or the default of a parameter, changes at all nodes at once.
+"""Implements ALTER SYSTEM, which changes a configuration key or a parameter's default on all nodes at once.
 
 Source: PostgreSQL 15, src/backend/utils/misc/guc.c (AlterSystemSetConfigFile).
 """
@@ -30,7 +30,7 @@ _OF_ONE_SESSION: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, a
 
 
 async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """SET, RESET or RESET ALL."""
+    """Run ALTER SYSTEM SET, RESET or RESET ALL."""
     setting, instance = node["setstmt"], session.instance
     name = setting.get("name", "").lower()
     if session.access is not None:
@@ -63,14 +63,14 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
             failures.append(error)
 
     session.has_committed = True
-    await shielded(instance.tasks.spawn(store()))  # once it is committed, all processes must hear of it
+    await shielded(instance.tasks.spawn(store()))  # once committed, all processes must be notified
     if failures:
         raise failures[0]
     return Outcome("ALTER SYSTEM")
 
 
 def _check(session: SessionState, name: str, value: str | None) -> None:
-    """Raises: 42704 for an unknown name, 55P02 for one that cannot change so, 22023 for a wrong value."""
+    """Validate a setting. Raises: 42704 if unknown, 55P02 if ALTER SYSTEM cannot change it, 22023 for a bad value."""
     config = session.instance.config
     if name in SYSTEM_KEYS:
         try:
@@ -91,21 +91,21 @@ def _is_only_shown(name: str) -> bool:
 
 
 def _check_way_back(session: SessionState, security: SecurityConfig) -> None:
-    """Raises: 55000 if the session's own login would fail under these rules."""
+    """Raise 55000 if these rules would reject the session's own login, and so lock its user out."""
     origin, catalog = session.origin, session.instance.catalog
     user = session.instance.user_of(session)
     login = Login(origin.host, origin.tls, user, catalog.groups_of(user), session.database)
     rule, role = rule_for(security.rules_for(protected=catalog.is_protected(user)), login), catalog.role_named(user)
     if rule is None or rule.method == REJECT:
-        why = "no rule would let it in"
+        why = "no rule would allow the login"
     elif rule.method == PASSWORD and (role is None or role.verifier is None):
         why = "it has no password"
     elif (rule.method == CERTIFICATE or rule.options) and origin.certified is None:
-        why = "it has shown no certificate"
+        why = "it did not present a certificate"
     else:
         return
     raise QueryError(
         f'role "{session.user}" could not log in again from here, because {why}',
         "55000",
-        hint="Make the change in a session that the new rules admit.",
+        hint="Make the change in a session that the new rules allow.",
     )

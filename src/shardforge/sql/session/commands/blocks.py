@@ -1,7 +1,7 @@
-"""The statements of transaction control: BEGIN, COMMIT, ROLLBACK, savepoints, and the modes of a transaction.
+"""Implements transaction control: BEGIN, COMMIT, ROLLBACK, savepoints and transaction modes.
 
-They are up to half of what an application sends. So `try_run` answers them without a coroutine wherever they neither
-wait nor warn, by the same functions as `run`.
+These make up as much as half of an application's statements. `try_run` therefore handles them without a coroutine
+whenever they neither wait nor warn, using the same functions as `run`.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ _OF_PREPARED: Final = {
 
 
 def try_run(session: TransactionControl, node: Node) -> Outcome | Parked | None:
-    """Carry out a statement at once, or up to its commit. None means that nothing has changed, and it takes `run`."""
+    """Run a statement without waiting, or up to its commit. Returns None, with no effect, if `run` is needed."""
     kind: str = node["kind"]
     if not session.in_block:
-        # A mode may be refused after a query or on a follower, and the block would have begun by then.
+        # A mode can be rejected after a query or on a follower, by which time the block would already have begun.
         may_fail = "options" in node and (session.open_transaction is not None or session.in_recovery)
         return run_to_end(_begin, session, node) if kind in _BEGIN_TAGS and not may_fail else None
     if kind in (_SAVEPOINT, _RELEASE):
@@ -52,7 +52,7 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | Parked | None:
 
 
 def run(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
-    """Carry out any statement of transaction control."""
+    """Run any transaction control statement."""
     kind = node["kind"]
     if kind in (_COMMIT, _ROLLBACK):
         return _end(session, node, commit=kind == _COMMIT)
@@ -78,7 +78,7 @@ def _set_or_release(session: TransactionControl, node: Node) -> Outcome:
 
 
 async def _within(session: TransactionControl, node: Node, kind: str) -> Outcome:
-    """A statement of transaction control that does not end the transaction."""
+    """Run a transaction control statement that does not end the transaction."""
     if kind in _BEGIN_TAGS:
         return _begin(session, node)
     if kind in _OF_SAVEPOINTS:
@@ -122,14 +122,14 @@ async def _end(session: TransactionControl, node: Node, *, commit: bool) -> Outc
 
 
 def set_modes(session: TransactionControl, options: list[Node]) -> None:
-    """Give the present transaction its modes. Raises: 25001 if it is too late for one of them."""
+    """Set the modes of the current transaction. Raises: 25001 if it is too late to change one of them."""
     for name, value in modes_in(options):
         check_mode(session, name, value)
         session.settings.set(name, value, local=True)
 
 
 def modes_in(options: list[Node]) -> list[tuple[str, str]]:
-    """The settings that a list of modes names, each with its value."""
+    """Convert a list of transaction modes to (setting, value) pairs."""
     found: list[tuple[str, str]] = []
     for option in options:
         element = option["DefElem"]
@@ -141,7 +141,7 @@ def modes_in(options: list[Node]) -> list[tuple[str, str]]:
 
 
 def check_mode(session: TransactionControl, name: str, value: str) -> None:
-    """A transaction that has run a query keeps its isolation, and does not become read-write. Raises: 25001."""
+    """Raise 25001 if a transaction that has run a query would change its isolation level or become read-write."""
     if session.open_transaction is None or value == session.settings.show(name):
         return
     if name == "transaction_isolation":

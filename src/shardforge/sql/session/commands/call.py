@@ -1,4 +1,4 @@
-"""DO and CALL."""
+"""Implements DO and CALL."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardforge.sql.session.transaction.admission import require_recent_catalog
 
 
 async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """DO: an anonymous block."""
+    """Run DO, which executes an anonymous code block."""
     given = options_by_name(node["args"], ("as", "language"))
     options = {name: argument["String"].get("sval", "") for name, argument in given.items()}
     language = options.get("language", "plpgsql").lower()
@@ -27,20 +27,20 @@ async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequ
         raise QueryError('language "sql" does not support inline code execution', "0A000")
     if language != "plpgsql":
         raise QueryError(f'language "{language}" does not exist', "42704")
-    await require_recent_catalog(session)  # the block's expressions are not admitted one by one
+    await require_recent_catalog(session)  # the block's expressions do not pass admission individually
     await session.routines.do(options["as"])
     return Outcome("DO")
 
 
 def called_columns(session: SessionState, node: Node, variables: Variables | None) -> tuple[OutputColumn, ...] | None:
-    """The result columns of a CALL: its OUT parameters."""
+    """Return the result columns of a CALL, which are its OUT parameters."""
     return session.routines.procedure(node["funccall"], variables=variables).columns
 
 
 async def call(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """CALL."""
+    """Run CALL."""
     if session.read_only and session.stale is not None:
-        raise unsupported("CALL in a session of stale reads")
+        raise unsupported("CALL in a session with stale reads")
     await require_recent_catalog(session)
     routines = session.routines
     procedure = routines.procedure(node["funccall"], prepared.parameter_types, prepared.text, prepared.variables)

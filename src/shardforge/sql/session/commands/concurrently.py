@@ -1,7 +1,8 @@
-"""DDL that needs several transactions, one after the other, so none may be open before.
+"""Runs DDL that needs a sequence of transactions, and so cannot start inside an open one.
 
-These are CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY, and REINDEX CONCURRENTLY or of many tables.
-ANALYZE takes a transaction for each table where it can, so that it holds no table while it waits for the next.
+This covers CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY, and REINDEX when it is concurrent or spans
+many tables. ANALYZE uses one transaction per table where possible, so that it holds no table lock while it waits for
+the next table.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from shardforge.sql.session.state import SessionState
 
 
 async def run(session: SessionState, statement: Node, text: str) -> str | None:
-    """Carry out such a statement, and return its tag; None for any other. Raises: 25001 where anything came before."""
+    """Run such a statement and return its tag, or None for any other. Raises: 25001 if a transaction is open."""
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
         return await _reindex(session, node)
@@ -41,7 +42,7 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
 
 
 async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
-    """Do some work in a transaction of its own. With `midway`, a cancel that arrives during its commit is raised."""
+    """Run `work` in its own transaction. With `midway`, a cancellation that arrives during the commit is raised."""
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))
         result = await work(ddl)
@@ -79,7 +80,7 @@ async def _create_index(session: SessionState, node: Node) -> str:
 
 
 async def _drop_index(session: SessionState, node: Node) -> str | None:
-    """DROP INDEX CONCURRENTLY; None for indexes of temporary tables, which no other session uses."""
+    """Run DROP INDEX CONCURRENTLY. Returns None for indexes of temporary tables, which no other session uses."""
     _check_alone(session, "DROP INDEX CONCURRENTLY")
     if node.get("behavior") == "DROP_CASCADE":
         raise QueryError("DROP INDEX CONCURRENTLY does not support CASCADE", "0A000")
@@ -97,14 +98,14 @@ async def _drop_index(session: SessionState, node: Node) -> str | None:
 
 
 async def _retire_unused(ddl: Ddl, index: IndexRelation) -> bool:
-    """Each step looks for the index's users, because one may be made between two of them."""
+    """Run one step of the drop. Each step checks for dependent objects, since one may be created between steps."""
     gone = await concurrently.retire(ddl, IndexId(index.table.id, index.id))
     await drop_users_of_index(ddl, index, cascade=False)
     return gone
 
 
 async def _reindex(session: SessionState, node: Node) -> str | None:
-    """REINDEX with a transaction for each index; None: it needs none of its own."""
+    """Run REINDEX with one transaction per index. Returns None if it does not need separate transactions."""
     alone = _begins(session)
     plan = reindex.plan(_permitted(session, "ReindexStmt", node), node)
     if not plan.apart:
@@ -134,13 +135,13 @@ async def _detach(session: SessionState, statement: Node, text: str) -> str:
     await session.runner.commit()
     ddl = Ddl(begin_ddl(session))
     table = find(ddl, statement["AlterTableStmt"]["relation"])
-    if isinstance(table, Table):  # transactions that began meanwhile may still commit rows to the former partition
+    if isinstance(table, Table):  # transactions that began meanwhile may still commit rows to the old partition
         await ddl.outlast(table)
     return tag
 
 
 def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
-    """The DDL context that the statement begins with, once its rights are checked. Raises: 42501."""
+    """Check the statement's privileges, and return its initial DDL context. Raises: 42501."""
     ddl = Ddl(begin_ddl(session))
     if ddl.ctx.access is not None:
         statement_rights.check(ddl, ddl.ctx.access, name, node)
@@ -148,7 +149,7 @@ def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
 
 
 def _begins(session: SessionState) -> bool:
-    """Whether nothing came before in the transaction."""
+    """Whether the statement is the first in an implicit transaction."""
     return not session.in_block and not session.has_implicit_transaction
 
 

@@ -1,6 +1,6 @@
-"""Finds the function for each statement that has no plan, and carries out the short ones, such as SHOW and DISCARD.
+"""Dispatches utility statements to their handlers, and implements the short ones, such as SHOW and DISCARD.
 
-`_TABLE` and the instance's features name the function for each parse node. Any other statement goes to `sql.ddl`.
+`_TABLE` and the instance's features map each parse node to its handler. All other statements go to `sql.ddl`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _WITHOUT_SNAPSHOT: Final = frozenset(
 def result_columns(
     node: Node, session: TransactionControl, variables: Variables | None = None
 ) -> tuple[OutputColumn, ...] | None:
-    """The result columns of a utility statement, known before it runs; None for one without rows."""
+    """Return the result columns of a utility statement before it runs, or None if it returns no rows."""
     match node:
         case {"VariableShowStmt": {"name": "all"}}:
             return text_columns("name", "setting", "description")
@@ -75,12 +75,12 @@ def result_columns(
 
 
 def returns_others(prepared: Prepared) -> bool:
-    """Whether its columns are those of a cursor or statement that it names, and so may be others each time."""
+    """Whether the result columns come from a named cursor or statement, and so can differ between executions."""
     return prepared.kind in ("fetchstmt", "executestmt")
 
 
 def run(session: TransactionControl, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
-    """Carry out a utility statement."""
+    """Run a utility statement."""
     ((name, node),) = prepared.node.items()
     if session.settings.restricted:
         restricted.check_statement(name, node)
@@ -92,9 +92,10 @@ def run(session: TransactionControl, prepared: Prepared, params: Sequence[Any]) 
 async def _run_with_snapshot(
     session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]
 ) -> Outcome:
-    """Carry out a statement that takes the transaction's snapshot, if it is the first one.
+    """Run a statement that takes the transaction's snapshot if none has been taken yet.
 
-    A body runs at that snapshot. Other statements lock their tables first, so that no DDL on these is newer than it.
+    DO and CALL take the snapshot first, because their body runs at it. Other statements take it after locking their
+    tables, so that no DDL on those tables is newer than the snapshot.
     """
     if name in ("DoStmt", "CallStmt"):
         await take_lasting_snapshot(session)
@@ -105,7 +106,7 @@ async def _run_with_snapshot(
 
 
 def _run(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
-    if name == "UpdateStmt" and prepared.steps is None:  # no rules hold for it
+    if name == "UpdateStmt" and prepared.steps is None:  # not rewritten by rules
         return revalidation.run(session, prepared, params)
     function = _TABLE.get(name) or session.instance.features.statements.get(name)
     if function is not None:
@@ -114,7 +115,7 @@ def _run(session: TransactionControl, name: str, prepared: Prepared, params: Seq
 
 
 def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked | None:
-    """`Session.try_run` for the commands that most transactions have. Each declines where `run` has more to do."""
+    """Implement `Session.try_run` for the most common commands. Each declines if it needs the full `run`."""
     if not session.settings.fast_paths or session.settings.restricted:
         return None
     if prepared.kind == "transactionstmt":
@@ -163,7 +164,6 @@ async def _discard(session: TransactionControl, node: Node, prepared: Prepared, 
 async def _listen(
     session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
 ) -> Outcome:
-    """LISTEN."""
     session.channels.listen(node["conditionname"])
     return Outcome("LISTEN")
 
@@ -171,7 +171,7 @@ async def _listen(
 async def _unlisten(
     session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
 ) -> Outcome:
-    """UNLISTEN, of one channel or of all."""
+    """Run UNLISTEN, for one channel or for all."""
     session.channels.unlisten(node.get("conditionname", ""))
     return Outcome("UNLISTEN")
 
@@ -179,7 +179,6 @@ async def _unlisten(
 async def _notify(
     session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
 ) -> Outcome:
-    """NOTIFY."""
     session.channels.notify(node["conditionname"], node.get("payload", ""))
     return Outcome("NOTIFY")
 

@@ -1,4 +1,4 @@
-"""What is kept of a statement's run, so that the console can show its plan later."""
+"""Records an example execution of a statement, so that the console can show its plan later."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from shardforge.telemetry.statement_metrics import Example
 
 
 def example_of(session: SessionState, prepared: Prepared) -> Example | None:
-    """What another session needs to plan a statement that has just run; None if it has no plan there."""
+    """Return what another session needs to plan the statement that just ran, or None if it could not plan it."""
     if not (prepared.has_plan or is_planned(innermost(prepared.node))) or _uses_temporary(session, prepared):
         return None
     return Example(prepared.text, session.settings.binding_values(), prepared.declared_types)
 
 
 def innermost(node: Node) -> Node:
-    """The query that a command contains; any other statement itself."""
+    """Return the innermost query of a command, or the statement itself if it contains none."""
     query = node["PrepareStmt"]["query"] if "PrepareStmt" in node else carried_query(node)
     return node if query is None else innermost(query)
 
 
 def _uses_temporary(session: SessionState, prepared: Prepared) -> bool:
-    """Whether it uses a temporary relation. Another session would advise an index on a permanent one of that name."""
+    """Whether it uses a temporary relation. Another session would suggest indexes for a same-named permanent one."""
     catalog = session.overlay or session.instance.catalog.snapshot_of(session.database_id)
     if catalog is None or (own := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
         return False
-    if prepared.executable is not None:  # a cached plan keeps no tree
+    if prepared.executable is not None:  # a cached plan does not retain its parse tree
         names = [name for schema, name in prepared.dependencies.relation_names() if schema == own.id]
     else:
         named = range_vars(innermost(prepared.parsed().node), targets=True)

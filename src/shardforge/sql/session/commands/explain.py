@@ -1,4 +1,4 @@
-"""EXPLAIN and EXPLAIN ANALYZE."""
+"""Implements EXPLAIN and EXPLAIN ANALYZE."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from shardforge.sql.session.transaction.admission import Replanner, admit, requi
 from shardforge.sql.types.oids import TEXT
 from shardforge.telemetry.statement_metrics import Example
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 Node = dict[str, Any]
 _KNOWN = {"analyze", "costs", "format", "generic_plan"} | ignored_options("EXPLAIN")
 _WORDS = {"format": ("text", *FORMATS), "serialize": ("text", "binary", "none", "off")}
-"""The values of the options that are no switches."""
+"""The allowed values of the non-boolean options."""
 
 
 def _options(node: Node) -> dict[str, Any]:
@@ -52,7 +52,7 @@ def _word(name: str, argument: Node | None) -> str:
 
 
 def columns_of(node: Node) -> tuple[OutputColumn, ...]:
-    """The one column of the answer. Raises: 22023, 42601 for options that there are not."""
+    """Return the single result column. Raises: 22023 for an invalid option value, 42601 for an unknown option."""
     form = _options(node)["format"]
     oid = TEXT if form == "text" else FORMATS[form][0]
     return (OutputColumn(ColumnId(-1), "QUERY PLAN", oid),)
@@ -64,7 +64,7 @@ def is_generic_explain(prepared: Prepared) -> bool:
 
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
+    """Return a statement's plan as lines. With ANALYZE, run the statement and include each node's actual counts."""
     columns, options = columns_of(node), _options(node)
     await require_recent_catalog(session)
     whole = _prepared(session, prepared, node["query"])
@@ -74,7 +74,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     if analyzes and is_unbound:
         raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
     session.check_privileges(inner)
-    if inner.has_plan:  # the estimates tell of the rows, also without ANALYZE
+    if inner.has_plan:  # estimates reveal information about the rows, even without ANALYZE
         await session.audit_use(inner.kind, inner.needs)
     inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
     audience = Audience(session.catalog)
@@ -106,7 +106,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
 
 
 def plan_of_example(session: SessionState, example: Example, audience: Audience) -> list[str]:
-    """The plan that a statement gets now, for any values of its parameters. Nothing runs. Raises DatabaseError."""
+    """Return a statement's current generic plan, without running it. Raises DatabaseError."""
     statement = parse(example.text)[0]
     named = statement.node.get("PrepareStmt")
     types = example.parameter_types if named is None else written_types(session, named, example.text)
@@ -117,17 +117,17 @@ def plan_of_example(session: SessionState, example: Example, audience: Audience)
 
 
 def _prepared(session: SessionState, outer: Prepared, node: Node) -> Prepared:
-    """A statement that is a part of another one."""
+    """Prepare a statement that is nested in `outer`."""
     statement = replace(outer.statement, node=node)
     return session.runner.prepare_parsed(statement, outer.parameter_types, variables=outer.variables)
 
 
 def _planned(session: SessionState, prepared: Prepared, params: Sequence[Any]) -> tuple[Prepared, Sequence[Any]]:
-    """The statement whose plan is shown, with its values: some statements only run a query."""
+    """Return the statement whose plan is shown, and its values. Some statements only wrap a query."""
     ((name, node),) = prepared.node.items()
     if name == "ExecuteStmt":
         target, values = executed(session, node, prepared.text)
-        if target.gathered is not None:  # its plan has other parameters than its text
+        if target.gathered is not None:  # its plan has different parameters from its text
             target = session.runner.prepare_again(target)
         return target, target.arguments(values)
     if name in ("DeclareCursorStmt", "CreateTableAsStmt"):
@@ -146,7 +146,7 @@ def _explain_prepared(session: SessionState, prepared: Prepared, audience: Audie
 
 
 def _explain_steps(session: SessionState, prepared: Prepared, audience: Audience) -> list[str]:
-    """The plans of the statements that rules make of one."""
+    """Return the plans of the statements that rules have rewritten a statement into."""
     lines: list[str] = []
     for step in prepared.steps or ():
         lines += ["", *_explain_prepared(session, step.prepared, audience)]
@@ -158,7 +158,7 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
     context = session.context()
     inner = await admit(session, inner, context)
     executable = inner.executable
-    if executable is None:  # a rule was made meanwhile
+    if executable is None:  # a rule was created concurrently
         raise serialization_failure(cause="change of a definition")
     begun_ns = session.instance.clock.monotonic_ns()
     planning = Replanner(session, inner, executable) if session.stale is None else None
@@ -167,7 +167,7 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
 
 
 async def _timed(session: SessionState, whole: Prepared, params: Sequence[Any]) -> str:
-    """Run a statement that is more than one plan, and whose nodes are therefore not counted."""
+    """Run and time a statement that consists of several plans, and so has no per-node counts."""
     begun_ns = session.instance.clock.monotonic_ns()
     await session.runner.run(whole, params)
     return _time_since(session, begun_ns)

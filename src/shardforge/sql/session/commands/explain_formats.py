@@ -1,4 +1,6 @@
-"""EXPLAIN (FORMAT JSON, YAML, XML): the lines of a plan as a tree, with PostgreSQL's names, for tools that draw plans.
+"""Implements EXPLAIN (FORMAT JSON, YAML, XML) by parsing the text format into a tree.
+
+The tree uses PostgreSQL's property names, so that plan visualization tools can read it.
 
 Source: PostgreSQL 15, src/backend/commands/explain.c.
 """
@@ -14,13 +16,13 @@ from xml.sax.saxutils import escape
 
 from shardforge.sql.types import oids
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 Properties = dict[str, Any]
 
 UTILITY: Final = "Utility Statement"
 NOTHING: Final = "Query rewrites to nothing"
-"""The lines that stand in the place of a plan."""
+"""The lines that are printed when there is no plan."""
 
 _NODE: Final = re.compile(
     r"(?P<indent> *)(?:->  )?(?P<title>.*?)"
@@ -37,7 +39,7 @@ _LISTS: Final = frozenset({"Sort Key", "Presorted Key", "Group Key"})
 
 
 def _titled(title: str) -> Properties:
-    """The properties in the first line of a plan node."""
+    """Parse the properties from the first line of a plan node."""
     found = _TITLE.fullmatch(title)
     assert found is not None, "every part of a title may be missing"
     kind, relation = found["type"], found["relation"]
@@ -66,10 +68,10 @@ def _value(name: str, text: str) -> Any:
 
 
 def _tree_of(lines: Sequence[str]) -> Properties:
-    """The plan under `Plan`, and what is said of the whole statement beside it."""
+    """Parse the lines into a tree under the key `Plan`, with the statement-level properties next to that key."""
     whole: Properties = {"Plan": {}}
     path: list[tuple[int, Properties]] = []
-    """The nodes from the root to the last one, each with its indentation."""
+    """The path from the root to the most recent node, with each node's indentation."""
     label = ""
     for line in lines:
         node = _NODE.fullmatch(line)
@@ -114,14 +116,14 @@ _MEASURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
 
 
 def _children_last(properties: Properties) -> Iterator[tuple[str, Any]]:
-    """As PostgreSQL orders them: the nodes below come after all that is said of a node."""
+    """Yield a node's properties in PostgreSQL's order, in which the child nodes come last."""
     yield from ((name, value) for name, value in properties.items() if name != "Plans")
     if "Plans" in properties:
         yield "Plans", properties["Plans"]
 
 
 def _without_filters(node: Properties) -> Properties:
-    """The node below a filter is what PostgreSQL filters in."""
+    """Merge each Filter node into its child, since PostgreSQL shows a filter as a property of the filtered node."""
     below = [_without_filters(child) for child in node.get("Plans", ())]
     if node["Node Type"] == "Filter" and len(below) == 1:
         return {**below[0], **{name: value for name, value in node.items() if name not in ("Node Type", "Plans")}}
@@ -135,7 +137,7 @@ def _ordered(value: Any) -> Any:
 
 
 def _entries(lines: Sequence[str], *, with_lines: bool = False) -> list[Properties | str]:
-    """An entry for each statement. Rules make none or several of one, and an empty line stands between their plans."""
+    """Return one entry per statement. Rules can produce zero or more, whose plans are separated by empty lines."""
     entries: list[Properties | str] = []
     last: Properties = {}
     for own in [list(group) for has_text, group in groupby(lines, bool) if has_text]:
@@ -151,7 +153,7 @@ def _entries(lines: Sequence[str], *, with_lines: bool = False) -> list[Properti
 
 
 def _yaml(value: Any, indent: str) -> Iterator[str]:
-    """The lines of a list or an object; the first is behind its key or dash already."""
+    """Yield the YAML lines of a list or object. The caller emits the key or dash that precedes the first line."""
     if isinstance(value, list):
         for item in value:
             first, *rest = _yaml(item, indent + "  ") if isinstance(item, dict) else [json.dumps(item)]
@@ -182,12 +184,12 @@ def _xml(name: str, value: Any, indent: str) -> Iterator[str]:
 
 
 def without_costs(line: str) -> str:
-    """A line of the text format under COSTS OFF."""
+    """Remove the estimates from a line of the text format, for COSTS OFF."""
     return re.sub(r"  \(cost=[\d.]+ rows=\d+ width=\d+\)", "", line, count=1)
 
 
 def as_json(lines: Sequence[str]) -> str:
-    """FORMAT JSON. `Lines` are those of the text format."""
+    """FORMAT JSON. The property `Lines` contains the text format."""
     return json.dumps(_entries(lines, with_lines=True), indent=2, ensure_ascii=False)
 
 
@@ -209,4 +211,4 @@ FORMATS: Final[dict[str, tuple[int, Callable[[Sequence[str]], str]]]] = {
     "yaml": (oids.TEXT, as_yaml),
     "xml": (oids.XML, as_xml),
 }
-"""The type of the one value that comes, and what makes it."""
+"""For each format, the type of the single result value and the function that builds it."""

@@ -1,4 +1,4 @@
-"""PREPARE, EXECUTE and DEALLOCATE; DECLARE, FETCH, MOVE and CLOSE."""
+"""Implements PREPARE, EXECUTE and DEALLOCATE, and the cursor statements DECLARE, FETCH, MOVE and CLOSE."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FETCH_ALL = 2**63 - 1
 
 
 def find(session: SessionState, name: str) -> Prepared:
-    """The prepared statement of that name; 26000 when there is none."""
+    """Return the prepared statement with this name. Raises: 26000 if there is none."""
     found = session.prepared.get(name)
     if found is None:
         raise QueryError(f'prepared statement "{name}" does not exist', "26000")
@@ -62,7 +62,7 @@ def _environment(session: SessionState, text: str) -> BindEnvironment:
 
 async def execute(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """EXECUTE name (values)."""
-    if any("A_Const" not in argument for argument in node.get("params", ())):  # it may call a function of a user
+    if any("A_Const" not in argument for argument in node.get("params", ())):  # it may call a user-defined function
         await require_recent_catalog(session)
     return await session.runner.run(*executed(session, node, prepared.text))
 
@@ -71,7 +71,7 @@ def executed(session: SessionState, node: Node, text: str) -> tuple[Prepared, li
     """The prepared statement that an EXECUTE names, and its values. Raises: 26000, 42601."""
     known = find(session, node["name"])
     target = session.refreshed(known)
-    if target is not known and session.overlay is None:  # a transaction's own DDL may be taken back
+    if target is not known and session.overlay is None:  # the transaction's own DDL may be rolled back
         target = session.prepared[node["name"]] = replace(target, by_sql=known.by_sql)
     arguments = node.get("params", [])
     if len(arguments) != len(target.parameter_types):
@@ -102,7 +102,7 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
 
 
 def deallocate_all(session: SessionState) -> None:
-    """Forget all prepared statements."""
+    """Deallocate all prepared statements."""
     release_all(session.prepared)
 
 
@@ -125,7 +125,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     if locks and options & CURSOR_SCROLL:
         message = "DECLARE SCROLL CURSOR ... FOR UPDATE is not supported"
         raise QueryError(message, "0A000", detail="Scrollable cursors must be READ ONLY.", hint="Remove SCROLL.")
-    session.transaction()  # its end closes the cursor, also if the query needs no transaction
+    session.transaction()  # ending it closes the cursor, even if the query needs no transaction
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
     prepared.take_miss(inner)
@@ -134,7 +134,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:
-        await source.begin()  # the columnar copy answers as of the moment at which it is first asked
+        await source.begin()  # the columnar copy fixes its read timestamp at the first fetch
     scroll, binary = not (options & CURSOR_NO_SCROLL or locks), bool(options & CURSOR_BINARY)
     session.cursors[name] = Cursor(
         name, source, session.account, scroll=scroll, hold=hold, statement=prepared.text, binary=binary

@@ -1,6 +1,7 @@
-"""The statements that fill a table from a query: CREATE TABLE AS, SELECT INTO, and those of materialized views.
+"""Implements the statements that fill a table from a query.
 
-Each makes or empties the table by DDL, and then runs an INSERT of the query in the session.
+These are CREATE TABLE AS, SELECT INTO, and CREATE and REFRESH MATERIALIZED VIEW. Each creates or empties the table with
+DDL, and then runs an INSERT of the query in the session.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
         return await _create_view(session, node, prepared)
     into = node.get("intoClause") or node["into"]
     query, types = carried_query(prepared.node), prepared.parameter_types
-    assert query is not None, "both have one"
+    assert query is not None, "both statements contain a query"
     statement, variables = prepared.statement, prepared.variables
     if "ExecuteStmt" in query:
         executed, params = prepared_sql.executed(session, query["ExecuteStmt"], prepared.text)
@@ -69,7 +70,7 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
 
 
 def _source_of_insert(query: Node) -> Node:
-    """The query as parts of an INSERT. A WITH that has changes becomes the INSERT's, as only the top level has such."""
+    """Convert the query to INSERT clauses. A data-modifying WITH moves to the INSERT, as it must be top-level."""
     select = query.get("SelectStmt", {})
     clause = select.get("withClause")
     if clause is None or all("SelectStmt" in cte["CommonTableExpr"]["ctequery"] for cte in clause["ctes"]):

@@ -1,6 +1,6 @@
-"""`UPDATE pg_constraint SET convalidated = false`, the one change of a catalog table that there is.
+"""Implements `UPDATE pg_constraint SET convalidated = false`, the only supported write to a catalog table.
 
-Rails checks its fixtures with it: it marks each foreign key as not valid, and then gives VALIDATE CONSTRAINT.
+Rails uses it to check fixtures: it marks each foreign key as not valid, and then runs VALIDATE CONSTRAINT.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ async def run(session: SessionState, prepared: Prepared, params: Sequence[Any]) 
     if session.read_only:
         raise read_only.refusal("UPDATE")
     query = constraints_to_revalidate(prepared.node)
-    assert query is not None, "the caller has looked"
+    assert query is not None, "checked by the caller"
     statement = replace_fields(prepared.statement, node=query)
     selecting = session.runner.prepare_parsed(statement, prepared.parameter_types, variables=prepared.variables)
     rows, _ = await session.runner.fetch_all(await session.runner.run(selecting, params))
@@ -45,7 +45,7 @@ async def _mark(ddl: Ddl, table_id: int, oid: int) -> None:
     found = ddl.catalog.table_by_id(table_id)
     constraints: list[ForeignKey | Check] = [] if found is None else [*found.foreign_keys, *found.checks]
     if found is None or all(constraint.oid != oid for constraint in constraints):
-        raise unsupported("UPDATE of pg_constraint for other constraints than the foreign keys and CHECKs of tables")
+        raise unsupported("UPDATE of pg_constraint for constraints other than the foreign keys and CHECKs of tables")
     table = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     keys = tuple(replace(key, validated=False) if key.oid == oid else key for key in table.foreign_keys)
     checks = tuple(replace(check, validated=False) if check.oid == oid else check for check in table.checks)

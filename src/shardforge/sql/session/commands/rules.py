@@ -1,4 +1,4 @@
-"""Runs the statements that rules have put in the place of another one (`preparing.rules`), one after the other."""
+"""Runs, in order, the statements that rules have rewritten a statement into (see `preparing.rules`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.sql.session.state import SessionState
 
 
 async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """Carry out the statements that take a statement's place."""
+    """Run the statements that replace the original one."""
     prepared = session.refreshed(prepared)
     session.check_privileges(prepared)
     await session.audit_use(prepared.kind, prepared.needs)
@@ -27,7 +27,7 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
                 if columns is not None:
                     earlier.append(returned("SELECT", columns, len(rows), rows))
                 earlier += outcome.earlier
-                columns, rows = outcome.columns, found  # a rule's SELECT, which only the simple protocol shows
+                columns, rows = outcome.columns, found  # a rule's SELECT, visible only in the simple protocol
             if step.counts:
                 count = int(outcome.complete(len(found)).rsplit(" ", 1)[-1])
                 rows = found if step.prepared.columns else rows

@@ -1,4 +1,4 @@
-"""SET CONSTRAINTS: when deferrable constraints are checked in this transaction.
+"""Implements SET CONSTRAINTS, which controls when deferrable constraints are checked in this transaction.
 
 Source: PostgreSQL 15, AfterTriggerSetState in src/backend/commands/trigger.c.
 """
@@ -20,11 +20,11 @@ from shardforge.sql.session.state import SessionState
 
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """SET CONSTRAINTS { ALL | name, ... } { DEFERRED | IMMEDIATE }; IMMEDIATE checks at once what was deferred."""
+    """SET CONSTRAINTS { ALL | name, ... } { DEFERRED | IMMEDIATE }. IMMEDIATE also runs the pending checks."""
     if not session.shares_transaction and not session.routines.running:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
     if not session.in_block:
-        session.transaction()  # its end forgets what is set here
+        session.transaction()  # ending the transaction resets what is set here
     deferred = bool(node.get("deferred"))
     context = session.context()
     if "constraints" not in node:
@@ -40,7 +40,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
 
 
 def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int]:
-    """Oids of the deferrable constraints of that name in the first schema that has any."""
+    """Return the oids of the deferrable constraints with this name, in the first schema that has a match."""
     if name.get("catalogname", session.database) != session.database:
         shown = ".".join(name[part] for part in ("catalogname", "schemaname", "relname"))
         raise QueryError(f'cross-database references are not implemented: "{shown}"', "0A000")
@@ -66,7 +66,7 @@ def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int
 
 
 def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index | Trigger]) -> set[int]:
-    """Oids of these constraints and of those that partitions have because of them."""
+    """Return the oids of these constraints and of the constraints that partitions inherit from them."""
     found: set[int] = set()
     while keys:
         found |= {key.constraint_oid if isinstance(key, Index) else key.oid for key in keys}
@@ -85,7 +85,7 @@ def _constraint_names(relation: StoredRelation) -> list[tuple[int, str]]:
 
 
 def _parents(relation: StoredRelation) -> set[int]:
-    """The keys, indexes and triggers of a partitioned table because of which a partition has its own."""
+    """Return the oids of the parent table's keys, indexes and triggers that a partition inherits."""
     if not isinstance(relation, Table) or relation.bound is None:
         return set()
     parts: list[ForeignKey | Index | Trigger] = [*relation.foreign_keys, *relation.indexes, *relation.triggers]

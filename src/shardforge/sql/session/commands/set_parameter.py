@@ -1,4 +1,4 @@
-"""SET and RESET. Most forms neither wait nor warn, and `try_run` answers those without a coroutine."""
+"""Implements SET and RESET. Most forms neither wait nor warn, and `try_run` handles those without a coroutine."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from shardforge.sql.session.transaction.control import TransactionControl
 
 
 def try_run(session: TransactionControl, node: Node) -> Outcome | None:
-    """Carry out a statement at once. None means that nothing has changed, and it takes `run`.
+    """Run a statement without waiting. Returns None, with no effect, if `run` is needed.
 
-    If this raises, `run` raises the same error, and the failure takes back whatever was set.
+    If this raises, `run` raises the same error, and the failure rolls back whatever was set.
     """
     if session.routines.running or session.instance.catalog.has_pending_ddl():  # a value may name a new role
         return None
@@ -31,9 +31,9 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | None:
 
 
 async def run(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """Carry out any form of SET and RESET."""
+    """Run any form of SET or RESET."""
     if _has_no_effect(session, node):
-        if _sets_commit_key(node):  # after a mere warning, the client would retry a change that has no key
+        if _sets_commit_key(node):  # after a mere warning, the client would retry a write that has no commit key
             raise TransactionError(f"SET LOCAL {COMMIT_KEY} can only be used in transaction blocks", "25P01")
         words = "SET LOCAL" if node.get("is_local") else "SET TRANSACTION"
         session.notice("WARNING", "25P01", f"{words} can only be used in transaction blocks")
@@ -50,7 +50,7 @@ async def run(session: TransactionControl, node: Node, prepared: Prepared, param
 
 
 def _is_form(node: Node, words: str) -> bool:
-    """Whether these words stand behind SET, in the place of a parameter's name."""
+    """Whether this is the special form of SET with these keywords instead of a parameter name."""
     return bool(node["kind"] == "VAR_SET_MULTI" and node["name"] == words)
 
 
@@ -59,13 +59,13 @@ def _sets_commit_key(node: Node) -> bool:
 
 
 def _has_no_effect(session: TransactionControl, node: Node) -> bool:
-    """Whether the statement holds only for its transaction, and is all of that transaction."""
+    """Whether the setting lasts only for the transaction, and this statement is the whole transaction."""
     is_local = bool(node.get("is_local")) or _is_form(node, "TRANSACTION")
     return is_local and not session.shares_transaction and not session.routines.running
 
 
 async def _drop_unused_transaction(session: TransactionControl) -> bool:
-    """After COMMIT in a body the next transaction is there already. Have it give way to one with other modes."""
+    """Discard the unused transaction that follows COMMIT in a routine, so that one with new modes can replace it."""
     begun = session.open_transaction if session.routines.running else None
     if begun is None or begun.has_read or begun.snapshot or begun.locks or begun.has_written or begun.number:
         return False

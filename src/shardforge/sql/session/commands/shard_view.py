@@ -1,6 +1,7 @@
-"""SHOW SHARDS [FROM TABLE name]: the shards of the cluster, or those that hold a table and its indexes.
+"""Implements SHOW SHARDS [FROM TABLE name], which lists all shards, or those of a table and its indexes.
 
-Each shard's leader is asked. A shard without one is listed all the same, as far as this node knows it.
+The details come from each shard's leader. A shard without a leader is still listed, with whatever this node knows about
+it.
 """
 
 from __future__ import annotations
@@ -45,14 +46,14 @@ _EDGES = {b"": "min", b"t": "max"}
 
 
 async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:
-    """One row a shard, in key order. Raises QueryError 42P01 for a table that is not there."""
+    """Return one row per shard, in key order. Raises QueryError 42P01 if the table does not exist."""
     snapshot = session.catalog
     names = {storage_number(table): table.name for table in snapshot.tables()}
     spans = None
     if relation is not None:
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
-    shown = bytes if session.access is None else without_values  # a bound is the beginning of a row's key
+    shown = bytes if session.access is None else without_values  # a boundary is a prefix of a row's key
     coordinator, client = session.coordinator, session.coordinator.client
     stored = await transact(coordinator, _stored)
     told: Mapping[ShardId, tuple[int | None, Description | Replica]]
@@ -87,7 +88,7 @@ def _known(coordinator: Coordinator, spans: list[tuple[bytes, bytes]] | None) ->
 async def _descriptions(
     access: ShardClient, shards: list[ShardDescriptor]
 ) -> dict[ShardId, tuple[int | None, Description]]:
-    """The leaders that answer in time, with their answers."""
+    """Return the leader and description of each shard whose leader responds within the timeout."""
     asked = [spawn(access.ask_over([shard.span.bounds], Describe())) for shard in shards]
     try:
         if asked:
@@ -110,7 +111,7 @@ def _spans(table: Table) -> list[tuple[bytes, bytes]]:
 
 
 def printed(key: bytes, names: dict[int, str]) -> str:
-    """A boundary for people: kind, bucket or hash, table and index as far as the key says, the rest in hex."""
+    """Format a shard boundary: kind, bucket or hash, table and index as far as the key has them, then hex."""
     edge = _EDGES.get(key)
     if edge is not None:
         return edge

@@ -1,8 +1,9 @@
-"""This package holds the session's side of DDL. The statements themselves are in `sql.ddl`.
+"""The session's side of DDL. The statements themselves are implemented in `sql.ddl`.
 
-context      `SessionDdl`: what a DDL statement may ask of its session
-restricted   runs a table's expressions with the rights of its owner, and limits what they may do
-leftovers    removes a node's entries about relations that are gone
+context      `SessionDdl`, the interface through which a DDL statement uses its session
+restricted   runs a table's expressions with its owner's privileges, and limits what they may do
+leftovers    removes a node's in-memory entries for relations that no longer exist
+scripts      runs extension scripts
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client

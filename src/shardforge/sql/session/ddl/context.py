@@ -1,4 +1,4 @@
-"""What a DDL statement may ask of its session. `sql.ddl` declares the interface, and knows no session."""
+"""Implements the interface through which DDL uses its session. `sql.ddl` declares it and never imports a session."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ENDING_SECONDS: Final = 5.0
 
 
 class SessionDdl:
-    """Gives DDL the session's transaction, its catalog with its own changes, its settings and its notices."""
+    """Exposes the session's transaction, catalog (including uncommitted changes), settings and notices to DDL."""
 
     def __init__(self, session: SessionState) -> None:
         self.session = session
@@ -51,7 +51,7 @@ class SessionDdl:
 
     @catalog.setter
     def catalog(self, changed: CatalogSnapshot) -> None:
-        if self.session.stale is None:  # a stale session only locks tables, and keeps the catalog of its timestamp
+        if self.session.stale is None:  # a stale-read session only locks tables, and keeps its own catalog
             self.session.change_catalog(changed)
 
     @property
@@ -76,7 +76,7 @@ class SessionDdl:
 
     @property
     def renewer(self) -> Renewer | None:
-        """The background work on statistics."""
+        """The background job that refreshes table statistics."""
         return self.session.instance.renewer
 
     @property
@@ -96,17 +96,17 @@ class SessionDdl:
 
     @property
     def user(self) -> str:
-        """The role that owns what is created."""
+        """The role that will own newly created objects."""
         return self.session.settings.user
 
     @property
     def runs_python(self) -> bool:
-        """Whether functions in Python may be made."""
+        """Whether Python functions may be created."""
         return self.session.runs_python
 
     @property
     def search_files(self) -> Path | None:
-        """The folder with the files of text search dictionaries, or None if the node keeps nothing on a disk."""
+        """The directory of text search dictionary files, or None if the node stores nothing on disk."""
         config = self.session.instance.config
         if config.storage.engine == "memory":
             return None
@@ -119,22 +119,22 @@ class SessionDdl:
 
     @property
     def access(self) -> Access | None:
-        """The rights of the current role, or None if nothing limits it."""
+        """The current role's privileges, or None if it is unrestricted."""
         return self.session.access
 
     @property
     def in_block(self) -> bool:
-        """Whether BEGIN has been given."""
+        """Whether the session is in a transaction block."""
         return self.session.in_block
 
     @property
     def shares_transaction(self) -> bool:
-        """Whether the statement is in a block or a script."""
+        """Whether the statement is in a transaction block or a multi-statement query."""
         return self.session.shares_transaction
 
     @property
     def in_body(self) -> bool:
-        """Whether the statement is one of a routine's body."""
+        """Whether the statement is part of a routine's body."""
         return self.session.routines.running
 
     @property
@@ -149,7 +149,7 @@ class SessionDdl:
 
     @contextmanager
     def labels_of(self, catalog: CatalogSnapshot) -> Iterator[None]:
-        """Let the settings read the labels of enums from another catalog meanwhile."""
+        """Temporarily resolve enum labels against another catalog."""
         settings = self.session.settings
         functions = CatalogFunctions(catalog, self.search_path, settings)
         usual, settings.catalog_now = settings.catalog_now, lambda: functions
@@ -169,7 +169,7 @@ class SessionDdl:
 
     @property
     def installing(self) -> int:
-        """The oid of the extension whose script runs, or 0."""
+        """The oid of the extension whose script is running, or 0."""
         return self.session.installing
 
     async def run_script(self, extension: int, file: str, text: str, path: Sequence[str], role: Role | None) -> None:
@@ -180,7 +180,7 @@ class SessionDdl:
     def audit_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
     ) -> None:
-        """Show the audit log some changes, each with the former descriptor. Raises: 42501 if they end an audit."""
+        """Report changes, each with its old descriptor, to the auditor. Raises: 42501 if they would stop an audit."""
         if self.session.settings.audit is not None:
             self.session.auditor.review_changes(before, after, list(changes))
 
@@ -189,7 +189,7 @@ class SessionDdl:
         return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
 
     async def end_sessions(self, database: str) -> None:
-        """End the sessions that use a database. Raises 42501, and ends none, if the role may not end one of them."""
+        """Terminate the sessions that use a database. Raises 42501 first if the role may not terminate all of them."""
         backends = self.session.backends
         users = await backends.users_of(database)
         for user in users.values():
@@ -198,7 +198,7 @@ class SessionDdl:
 
     @property
     def createrole_self_grant(self) -> str:
-        """The options with which the user joins the roles that it creates."""
+        """The options with which the user is granted membership in the roles that it creates."""
         return self.session.settings.show("createrole_self_grant")
 
     @property
@@ -219,7 +219,7 @@ class SessionDdl:
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
         """Queue a notice for the client."""
         self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
-        if len(self.session.notices) > ROWS:  # to send thousands at the statement's end would hold up the event loop
+        if len(self.session.notices) > ROWS:  # sending thousands at the end would block the event loop
             self.session.channels.speak()
 
 

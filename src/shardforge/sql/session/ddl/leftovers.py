@@ -1,7 +1,7 @@
-"""Removes a node's entries about tables, indexes and sequences that were dropped, or made and rolled back.
+"""Removes a node's in-memory entries for tables, indexes and sequences that were dropped or rolled back.
 
-An application may make a temporary table for each request, so such entries would pile up. They are removed whenever the
-number of all entries has doubled, which costs a constant time for each entry.
+An application may create a temporary table per request, so such entries would accumulate. They are removed whenever the
+total number of entries has doubled, which takes amortized constant time per entry.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.instance import Instance
 
 SPARE: Final = 2_000
-"""The entries may grow by this number besides, so that a small catalog is not searched often."""
+"""Additional growth allowed before a cleanup, so that a small catalog is not scanned too often."""
 
 
 def forget_leftovers(instance: Instance) -> None:
-    """Remove the entries of relations that are gone, if the number of entries has doubled. It may yield."""
+    """Remove the entries of relations that no longer exist, if the number of entries has doubled. May yield."""
     catalog = instance.catalog
     memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, catalog.row_numbers.blocks]
     memories += catalog.sequences.memories()
     if sum(map(len, memories)) < 2 * instance.remembered + SPARE:
         return
-    known = [list(memory) for memory in memories]  # entries made after this stay: the snapshots may lack them
+    known = [list(memory) for memory in memories]  # newer entries are kept, as the snapshots may lack them
     snapshots = [catalog.current(database.name) for database in catalog.databases()]
     snapshots += [session.overlay for session in instance.sessions.values() if session.overlay is not None]
     alive = set(_numbers(snapshots))
@@ -37,7 +37,7 @@ def forget_leftovers(instance: Instance) -> None:
 
 
 def _numbers(snapshots: Iterable[CatalogSnapshot]) -> Iterator[int]:
-    """Yield the oids of all relations and indexes, and the numbers of their storages."""
+    """Yield the oids of all relations and indexes, and their storage ids."""
     for snapshot in snapshots:
         for relation in snapshot.relations():
             yield_point()

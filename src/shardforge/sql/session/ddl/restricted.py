@@ -1,7 +1,8 @@
-"""Security-restricted operations: a table owner's code that runs in another role's session.
+"""Implements security-restricted operations, in which a table owner's code runs in another role's session.
 
-An index build and the refresh of a materialized view call functions that the owner has chosen. They run with the
-owner's rights, and may leave nothing in the session that would run later with the rights of its user.
+Index builds and materialized view refreshes call functions chosen by the owner. These run with the owner's privileges,
+and must not leave anything in the session that would later run with the session user's privileges.
+
 Source: PostgreSQL 15, src/backend/utils/init/miscinit.c (SECURITY_RESTRICTED_OPERATION), src/backend/tcop/utility.c.
 """
 
@@ -29,15 +30,15 @@ _WITH_HOLD: Final = 0x20
 
 @contextmanager
 def as_owner(session: SessionState, table: Table) -> Iterator[None]:
-    """Run code as the table's owner, and undo its SETs afterwards. Raises: 42501 when it has deferred a trigger."""
+    """Run code as the table's owner, and undo its SETs afterwards. Raises: 42501 if it deferred a trigger."""
     settings, deferral = session.settings, session.context().deferral
     mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length
     try:
         settings.restricted = True
-        if _only_maintains(session.access, table):  # else the user's path would choose what the owner's code calls
+        if _only_maintains(session.access, table):  # or the user's path could choose what the owner's code calls
             settings.set("search_path", "pg_catalog, pg_temp", local=True)
         with settings.acting_as(session.catalog.role_by_id(table.owner)):
-            session.context()  # names are looked up with the owner's rights
+            session.context()  # resolve names with the owner's privileges
             yield
     finally:
         settings.restricted = before

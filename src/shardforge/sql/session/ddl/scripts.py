@@ -18,7 +18,7 @@ from shardforge.sql.session.state import SessionState
 async def run_script(
     session: SessionState, extension: int, file: str, text: str, path: Sequence[str], role: Role | None
 ) -> None:
-    """Run the statements as in a block, so that none can commit. An error names its line in the file."""
+    """Run the statements as if in a transaction block, so that none can commit. Errors report the file and line."""
     settings, status, offset = session.settings, session.status, 0
     clauses = (("search_path", ", ".join(map(quote_identifier, path))), ("check_function_bodies", "off"))
     session.installing, session.status = extension, "T"
@@ -32,12 +32,12 @@ async def run_script(
     except DatabaseError as error:
         place = offset + error.position - 1 if error.position else len(text) - len(text[offset:].lstrip())
         line = text.count("\n", 0, place) + 1
-        error.position = 0  # it is not a place in the client's text
+        error.position = 0  # the position does not refer to the client's text
         error.context = f'{error.context}\nextension script file "{file}", near line {line}'.strip()
         raise
     finally:
         session.installing, session.status = 0, status
-        session.context()  # names are looked up as before
+        session.context()  # restore name resolution
 
 
 async def _run(session: SessionState, statement: Statement) -> None:

@@ -1,20 +1,21 @@
-"""The one place where the way of a planned statement is chosen.
+"""Chooses the execution path of a planned statement. No other module makes this choice.
 
-The plan says what is possible (`Executable.way`). The session's state and the place of the rows decide the rest:
+The plan determines which paths are possible (`Executable.way`). The session's state and the location of the rows decide
+the rest. A *copy* is a replica on this machine that can be read instead of the leader.
 
-    the plan's way    if                                                  the way taken
-    read_by_key       the newest row is known in this process             read_by_key
-                      other statements wait for the same copy             parked_query
-                      its leader has to be asked                          parked_read
-    short_query       another process leads all its rows                  routed_query
+    plan allows       condition                                           path taken
+    read_by_key       the latest row is available in this process         read_by_key
+                      other statements are waiting for the same copy      parked_query
+                      the leader must be called                           parked_read
+    short_query       another process leads all of its rows               routed_query
                       a copy needs a snapshot or its read index           parked_query
-                      else                                                short_query
-    one_row           the change is a whole transaction                   lone_change
+                      otherwise                                           short_query
+    one_row           the write is the whole transaction                  lone_change
                       the row can be locked in this process               one_row
-                      its leader has to be asked for the lock             parked_change
+                      the lock must be requested from the leader          parked_change
 
-Each of these ways may decline, and the statement then runs the ordinary way (`Session.run`).
-None of them checks the catalog by itself: `transaction/admission.py` does that, before the statement and after a wait.
+Any of these paths may decline, and the statement then takes the general path (`Session.run`). None of them validates
+the catalog itself: `transaction/admission.py` does that before the statement and after a wait.
 """
 
 from __future__ import annotations
@@ -43,9 +44,9 @@ from shardforge.telemetry import ways
 def try_fast_path(
     session: TransactionControl, prepared: Prepared, executable: Executable, params: Sequence[Any], is_last: bool
 ) -> Outcome | Parked | None:
-    """Run a statement by a fast path, to its end or up to its one call. None means that it takes the ordinary way.
+    """Run a statement on a fast path, to completion or up to its one call. Returns None to use the general path.
 
-    `is_last` says that nothing can fail between this statement and the implicit commit.
+    `is_last` means that nothing can fail between this statement and the implicit commit.
     """
     query = executable.short_query
     if query is not None:
@@ -62,21 +63,21 @@ def try_fast_path(
 
 
 def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
-    """Count a statement that has ended. A parked one counts itself, and the ordinary way counts a declined one."""
+    """Count a completed statement. A parked one counts itself, and the general path counts a declined one."""
     if isinstance(outcome, Outcome):
         session.instance.telemetry.ways[way].taken += 1
     return outcome
 
 
 def _is_whole_transaction(session: TransactionControl, change: OneRow) -> bool:
-    """Whether a change would be all that its transaction does, at READ COMMITTED."""
+    """Whether the write would be the only work of a READ COMMITTED transaction."""
     if session.status != "I" or session.has_implicit_transaction or not change.is_self_contained:
         return False
     return session.settings.sees_newest and session.commits_plainly
 
 
 def _needs_no_transaction(session: TransactionControl) -> bool:
-    """Whether a query may read the newest rows without a transaction, and so without locking its tables."""
+    """Whether a query may read the latest rows without a transaction, and so without locking its tables."""
     if session.open_transaction is not None or session.status != "I" or not session.settings.sees_newest:
         return False
     return not session.instance.catalog.locks.exclusive
@@ -116,7 +117,7 @@ def _try_query(
     if isinstance(rows, Shard):
         return ParkedQuery(session, prepared, query, context, params, rows)
     shard = session.coordinator.router.shard_of(rows.key)
-    # The mirror of a leader has just declined the key.
+    # If the copy mirrors a leader, it has just declined this key.
     if prefers_copy(session, shard, rows.key) and shard.copy is not None and shard.copy.needs_read_index:
         return ParkedQuery(session, prepared, query, context, params, shard)
     return ParkedRead(session, prepared, rows, query)
@@ -134,7 +135,7 @@ def _try_change(
         assert isinstance(change, ChangeByKey), "an INSERT asks for no row"
         may_park = transaction.sees_newest and transaction.row_locks.is_plain
         return ParkedChange(session, prepared, rows, change, transaction) if may_park else None
-    if rows is None or not (rows or is_still_admitted(session)):  # no commit will confirm that there was no row
+    if rows is None or not (rows or is_still_admitted(session)):  # with no row, no commit will validate the plan
         return None
     change.count(context.usage, store.is_found, bool(rows))
     return changed_one(prepared.kind, prepared.columns, rows)

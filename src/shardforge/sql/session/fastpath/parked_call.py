@@ -1,4 +1,4 @@
-"""The ending that parked statements share: the check after the wait, and the count of their ways."""
+"""The final step that parked statements share: revalidating the plan after the wait, and counting the path."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.sql.session.transaction.admission import is_still_admitted
 
 
 class ParkedCall(Parked):
-    """A statement that waits for one call to a leader, and then makes its outcome of the answer."""
+    """A statement that waits for one call to a leader, and then builds its outcome from the response."""
 
     def __init__(self, session: SessionState, prepared: Prepared, way: str) -> None:
         super().__init__()
@@ -24,22 +24,22 @@ class ParkedCall(Parked):
 
     @abstractmethod
     def try_outcome(self) -> Outcome | None:
-        """Make the outcome of the answer, while the plan still holds. None means that it declines."""
+        """Build the outcome from the response. Called only while the plan is valid. Returns None to decline."""
 
     def give_up(self) -> None:
-        """Wait for the answer no longer."""
+        """Stop waiting for the response."""
         if self._awaited is not None:
             self._awaited.give_up()
 
     def try_finish(self) -> Outcome | None:
-        """Make the outcome, unless DDL may have come between."""
+        """Build the outcome, unless DDL may have intervened."""
         outcome = self.try_outcome() if is_still_admitted(self._session) else None
         if outcome is not None:
             self._count.taken += 1
         return outcome
 
     async def finish(self) -> Outcome | None:
-        """Wait for the answer, and make the outcome."""
+        """Wait for the response, and build the outcome."""
         outcome = await super().finish()
         if outcome is None:
             self._count.declined += 1

@@ -1,4 +1,4 @@
-"""A short query that reads copies on this machine, and is parked until it has a snapshot and their read indexes."""
+"""Runs a short query on replicas on this machine (copies), parking it for a snapshot and their read indexes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,15 @@ from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.telemetry import ways
 
 SHARDS_MAX: Final = 3
-"""The query begins again for each shard that it has to wait for. Beyond this many it takes the ordinary way."""
+"""The query restarts for each shard that it must wait for. With more shards than this, it takes the general path."""
 
 
 class ParkedQuery(ParkedCall):
-    """Outside a transaction it holds no table lock. It pins no snapshot, so a copy declines if versions are gone."""
+    """A short query that waits until the copies that it reads are up to date.
+
+    Outside a transaction it holds no table locks. It does not pin its snapshot, so a copy declines if the versions have
+    been garbage collected.
+    """
 
     def __init__(
         self,
@@ -36,7 +40,7 @@ class ParkedQuery(ParkedCall):
         params: Sequence[Any],
         first: Shard,
     ) -> None:
-        """`first` is the first shard that the query has found led elsewhere."""
+        """`first` is the first shard that the query found to be led by another process."""
         super().__init__(session, prepared, ways.PARKED_QUERY)
         self._query = query
         self._context = context
@@ -69,12 +73,12 @@ class ParkedQuery(ParkedCall):
             self._awaited = prepared.then(self._run)
 
     def _run(self, _prepared: Done | DatabaseError | None) -> None:
-        """Run the query, unless DDL may have come between: its errors would be those of an outdated plan."""
+        """Run the query, unless DDL may have intervened, in which case a stale plan could raise spurious errors."""
         session, found = self._session, None
         try:
             if is_still_admitted(session):
                 found = self._query.try_rows_at(self._snapshot, session.open_transaction, self._context, self._params)
-        except Exception as error:  # noqa: BLE001 - it belongs to this statement, and not to the frame that woke it
+        except Exception as error:  # noqa: BLE001 - belongs to this statement, not to the frame that woke it
             self.wake(error)
             return
         if isinstance(found, Shard):
@@ -87,5 +91,5 @@ class ParkedQuery(ParkedCall):
         self.wake()
 
     def try_outcome(self) -> Outcome | None:
-        """Make the result of the rows."""
+        """Build the outcome from the rows."""
         return selected(self._prepared.columns, self._rows)

@@ -1,4 +1,4 @@
-"""Statements about one key that are parked while its leader is asked. They need no snapshot, though they wait."""
+"""Single-key statements that are parked during a call to the key's leader. They wait, but need no snapshot."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ class _ParkedForRow(ParkedCall):
         self.send()
 
     def _note_call(self, awaited: Awaited | None) -> None:
-        if awaited is not None:  # else the reply has run, and may have made the next call
+        if awaited is not None:  # otherwise the callback already ran, and may have made the next call
             self._awaited = awaited
 
 
 class ParkedRead(_ParkedForRow):
-    """A query of one key. Outside a transaction it holds no table lock."""
+    """A single-key query. Outside a transaction it holds no table locks."""
 
     def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, query: ShortQuery) -> None:
         super().__init__(session, prepared, missing, ways.PARKED_READ)
         self._query = query
 
     def send(self) -> None:
-        """Ask for the newest version (rule R2)."""
+        """Request the latest version (rule R2)."""
         self._note_call(self._shard.call(ReadKeys((self._missing.key,), INFINITY), self._found))
 
     def _found(self, answer: Found | DatabaseError) -> None:
@@ -58,7 +58,7 @@ class ParkedRead(_ParkedForRow):
             self.wake(answer)
 
     def try_outcome(self) -> Outcome | None:
-        """Make the result of the row."""
+        """Build the outcome from the row."""
         missing = self._missing
         rows = self._query.rows_of(missing.context, missing.ctx, missing.key, self._value)
         return selected(self._prepared.columns, rows)
@@ -80,14 +80,14 @@ class ParkedChange(_ParkedForRow):
         self._transaction = transaction
 
     def send(self) -> None:
-        """Ask for the row's lock, which comes with the newest version."""
+        """Request the row lock. The grant includes the latest version of the row."""
         transaction, key = self._transaction, self._missing.key
         wait = wait_policy(transaction, key, WaitPolicy.EXISTING)
         call = transaction.row_locks.request(transaction, self._shard, key, self._change.strength, wait)
         self._note_call(self._shard.call(call, self._granted))
 
     def _granted(self, answer: Granted | DatabaseError) -> None:
-        """The lock is noted before anybody else runs, so the next reclaim hears of it (rule R6)."""
+        """Record the lock before any other task runs, so that the next lock reclaim includes it (rule R6)."""
         transaction, key, strength = self._transaction, self._missing.key, self._change.strength
         if isinstance(answer, Granted):
             row = transaction.row_locks.accept(transaction, self._shard, key, strength, answer)
@@ -103,12 +103,12 @@ class ParkedChange(_ParkedForRow):
             self.wake(answer)
 
     def give_up(self) -> None:
-        """Leave the row's queue, or give back a lock whose grant is on its way."""
+        """Leave the row's wait queue, or release a lock whose grant is in flight."""
         super().give_up()
         self._transaction.row_locks.withdraw(self._transaction, self._shard, (self._missing.key,))
 
     def try_outcome(self) -> Outcome | None:
-        """Change the row. If it was deleted meanwhile, its lock has to be free again first."""
+        """Apply the write. If the row was deleted meanwhile, its lock must be released first."""
         if self._transaction.row_locks.returning is not None:
             return None
         missing = self._missing
@@ -119,6 +119,6 @@ class ParkedChange(_ParkedForRow):
         return changed_one(self._prepared.kind, self._prepared.columns, rows)
 
     async def answered(self) -> None:
-        """Also wait for what `try_outcome` needs."""
+        """Wait for the response, and for any lock release that `try_outcome` requires."""
         await super().answered()
         await self._transaction.settle_locks()

@@ -1,6 +1,7 @@
-"""One round trip locks the keys for a series of executions of an INSERT (docs/internals/transactions.md).
+"""Locks the keys for a batch (series) of INSERT executions in one round trip (docs/internals/transactions.md).
 
-Each execution then runs as it would alone, and finds its locks waiting. Asking ahead decides nothing.
+Each execution then runs as it would alone, and finds its locks already acquired. Prefetching the locks never changes a
+result.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from shardforge.txn.statement_locks import ask_ahead, worth_asking
 async def lock_series(
     session: TransactionControl, prepared: Prepared, first: Sequence[Any], further: Iterable[Sequence[Any]]
 ) -> RowLocks | None:
-    """Lock ahead for the execution that is about to run, and for those behind it. None: nothing was asked for.
+    """Prefetch the locks for the next execution and those after it. Returns None if none were requested.
 
-    The caller has to call `end_series` on the result, when the last of them has run or one has failed.
+    The caller must call `end_series` on the result after the last execution, or after one fails.
     """
     if prepared.executable is None or session.status == "E" or session.read_only or session.coordinator.is_alone:
         return None
@@ -35,9 +36,9 @@ async def lock_series(
     if foresight is None or context is None or transaction is None:
         return None
     if transaction.isolation is not Isolation.READ_COMMITTED and not transaction.snapshot:
-        return None  # the admission of the statement has to allocate the snapshot (rule R9)
+        return None  # the snapshot must be allocated by the statement's admission (rule R9)
     wanted: dict[bytes, Wish] = {}
-    with suppress(DatabaseError):  # the execution raises it again in its turn, and the series ends there
+    with suppress(DatabaseError):  # that execution will raise it again, which ends the series
         wanted = worth_asking(transaction, foresight.keys(context, prepared.arguments(first)))
         for params in further if wanted else ():
             yield_point()

@@ -1,16 +1,16 @@
-"""This package answers the information functions of SQL, which reach `CatalogFunctions` as `EvalContext.catalog`.
+"""Implements SQL's catalog information functions, which reach `CatalogFunctions` through `EvalContext.catalog`.
 
     catalog_functions     names and oids, visibility, definitions and sequences; it calls most of the others
-    comments              the comments of objects
-    named_types           the types that functions are given by name
+    comments              comments on objects
+    named_types           types that are passed to functions by name
     object_descriptions   pg_describe_object
-    partition_trees       pg_partition_tree and its like
-    privilege_functions   has_table_privilege and its like
+    partition_trees       pg_partition_tree and related functions
+    privilege_functions   has_table_privilege and related functions
     published_tables      the tables of publications
-    search_objects        the objects of text search, and collations
+    search_objects        text search objects and collations
     sizes                 the sizes of tables, indexes and databases
 
-Invariant: each of these objects answers from one snapshot of the catalog, whatever DDL commits meanwhile.
+Invariant: each of these objects reads a single catalog snapshot, regardless of DDL that commits concurrently.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client

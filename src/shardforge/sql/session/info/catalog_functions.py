@@ -1,7 +1,7 @@
-"""The catalog's answers to SQL functions: names and oids, visibility, definitions, descriptions, sequences.
+"""Catalog lookups for SQL functions: names and oids, visibility, definitions, comments and sequences.
 
-`CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. `sql.functions.host.CatalogAnswers`
-declares what functions ask of it; None is NULL. Source: PostgreSQL 15, src/backend/utils/adt/{regproc,ruleutils}.c.
+`CatalogFunctions` is `EvalContext.catalog`, and implements `sql.functions.host.CatalogAnswers`. A result of None means
+NULL. Source: PostgreSQL 15, src/backend/utils/adt/{regproc,ruleutils}.c.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ from shardforge.sql.types.registry import (
 
 
 class CatalogFunctions(SearchObjects, PublishedTables):
-    """Answers about objects, from one snapshot, under one search path."""
+    """One session's catalog lookups, against one snapshot and one search path."""
 
     def __init__(
         self,
@@ -87,26 +87,26 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     ) -> None:
         super().__init__(snapshot, search_path, settings)
         self.access: Access | None = None
-        """The limits of the current user; None: there are none."""
+        """The current user's privileges, or None if the user is unrestricted."""
         self._reader = Reader(snapshot, search_path, settings)
         self._named_types = NamedTypes(snapshot, search_path, settings)
         self._definitions = Definitions(self._reader)
         self._labels: dict[int, dict[float, str]] = {}
-        """The labels of the enums met so far, by value."""
+        """Cached labels of the enums seen so far, by value."""
         self._sequences = None if sequences is None else SequenceFunctions(*sequences)
 
     # ---- names and oids --------------------------------------------------------------------------
 
     def regclass_in(self, text: str) -> int:
-        """The oid of the relation that a name means; '-' is 0, digits are an oid. Raises: 42P01, 3F000, 42602."""
+        """Resolve a relation name to its oid. '-' is 0, and digits are an oid. Raises: 42P01, 3F000, 42602."""
         return self._written(oids.REGCLASS, text)
 
     def regclass_out(self, oid: int) -> str:
-        """The relation's name as SQL; the number for an oid that is none."""
+        """Return the relation's name as SQL, or the number itself if the oid is not a relation."""
         return "-" if oid == 0 else self._reader.name_by_id(oid) or str(oid)
 
     def regtype_in(self, text: str) -> int:
-        """The oid of the type that SQL's name for it means. Raises: 42704."""
+        """Resolve an SQL type name to its oid. Raises: 42704."""
         if (written := written_oid(text)) is not None:
             return written
         node = parse_type_name(text)
@@ -136,17 +136,17 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return str(oid) if shown == UNNAMED else shown
 
     def format_type(self, oid: int, typmod: int | None) -> str:
-        """The type's SQL name with its modifier, names of enums and row types among them; ??? for no type."""
+        """Return a type's SQL name with its modifier, or ??? if there is no such type. Covers enums and row types."""
         return self._reader.type_name(oid, typmod)
 
     def named_type(self, name: str) -> NamedType:
-        """The type that SQL's name for it means, with the rules of its domains. Raises: 42601, 42704, 3F000."""
+        """Resolve an SQL type name to a type with its domain constraints. Raises: 42601, 42704, 3F000."""
         return self._named_types.find(name)
 
     # ---- enums -----------------------------------------------------------------------------------
 
     def enum_values(self, oid: int, choose: Callable[[list[float]], list[float]]) -> list[float]:
-        """The chosen values of an enum type, in order. Raises: 55P04 when one of these may not be used yet."""
+        """Return the enum values that `choose` selects, in order. Raises: 55P04 if one is not yet safe to use."""
         enum = self._enum(oid)
         labels = {label.order: label for label in enum.labels}
         chosen = choose(list(labels))
@@ -155,7 +155,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return chosen
 
     def enum_in(self, oid: int, text: str) -> float:
-        """The value with a label. Raises: 22P02, 55P04."""
+        """Return the enum value for a label. Raises: 22P02, 55P04."""
         enum = self._enum(oid)
         for label in enum.labels:
             if label.name == text:
@@ -175,14 +175,14 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return found
 
     def row_fields(self, oid: int) -> tuple[tuple[str, int, int], ...]:
-        """(name, type, modifier) of the fields of a composite type."""
+        """Return (name, type, modifier) for each field of a composite type."""
         found = self.snapshot.row_type(oid)
         if found is None:
             raise QueryError(f"cache lookup failed for type {oid}", "XX000")
         return tuple((c.name, c.type_oid, c.typmod) for c in found.columns if not c.dropped and not c.hidden)
 
     def declared_types(self, oid: int) -> tuple[int, ...]:
-        """The domain, or else the type, of each field of a row type; () for a type that is gone."""
+        """Return the domain, or else the type, of each field of a row type, or () if the type no longer exists."""
         found = self.snapshot.row_type(oid)
         columns = () if found is None else found.columns
         return tuple(c.domain or c.type_oid for c in columns if not c.dropped and not c.hidden)
@@ -257,7 +257,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return operator_signature(self, oid)
 
     def regproc_out(self, oid: int) -> str:
-        """The function's name; with its schema when the bare name is not unique, as PostgreSQL shows it."""
+        """Return the function's name, schema-qualified if the bare name is ambiguous, as in PostgreSQL."""
         if oid == 0:
             return "-"
         own = self.snapshot.routines.get(oid)
@@ -295,16 +295,16 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     # ---- routines --------------------------------------------------------------------------------
 
     def proc_row(self, oid: int) -> pgdata.ProcRow | None:
-        """The row of pg_proc of one of the database's own routines."""
+        """Return the pg_proc row of a user-defined routine."""
         known = self.snapshot.routines.get(oid)
         return None if known is None else row_of(known.routine, declared=True)
 
     def visible(self, text: str) -> str:
-        """A parameter's default as people read it."""
+        """Return a parameter's stored default expression as readable SQL."""
         return expression_text(self._reader, text, style=Style(lines=False))
 
     def functiondef(self, proc: pgdata.ProcRow) -> tuple[str, str]:
-        """CREATE OR REPLACE up to the parameters, and what follows the result type."""
+        """Return the parts of CREATE OR REPLACE that precede the parameters and that follow the result type."""
         known = self.snapshot.routines.get(proc.oid)
         if known is None:
             routine = Routine(
@@ -327,7 +327,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return head, f"{options_text(routine)}{self.standard_body(routine.id) or quoted_body(routine)}\n"
 
     def standard_body(self, oid: int) -> str | None:
-        """The body of a routine that is RETURN or BEGIN ATOMIC."""
+        """Return a routine's SQL-standard body (RETURN or BEGIN ATOMIC), if it has one."""
         known = self.snapshot.routines.get(oid)
         if known is None or not known.routine.standard_body:
             return None
@@ -335,7 +335,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return body_text(self._reader, routine, partial(bound_statements, routine))
 
     def routine_is_visible(self, oid: int) -> bool | None:
-        """Whether no schema before it in the path has a routine of the same name and arguments."""
+        """Whether the routine is on the search path, and no earlier schema has one with the same signature."""
         known = self.snapshot.routines.get(oid)
         if known is None:
             return None
@@ -348,7 +348,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return False
 
     def get_triggerdef(self, oid: int, pretty: bool = False) -> str | None:
-        """CREATE TRIGGER; NULL for no trigger."""
+        """Return the CREATE TRIGGER statement, or NULL if there is no such trigger."""
         found = self.snapshot.parts.triggers.get(oid)
         if found is None:
             return None
@@ -366,7 +366,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return plain_strings(trigger_text(table, trigger, on, function, referenced))
 
     def get_ruledef(self, oid: int, pretty: bool = False) -> str | None:
-        """A rule as a statement."""
+        """Return the CREATE RULE statement."""
         if (found := rule_by_oid(self.snapshot, oid)) is not None:
             return rule_text(self._reader, *found, Style(pretty))
         view = view_by_rule(self.snapshot, oid)
@@ -375,14 +375,14 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     # ---- visibility ------------------------------------------------------------------------------
 
     def table_is_visible(self, oid: int) -> bool | None:
-        """Whether the bare name finds this relation; NULL for no relation."""
+        """Whether the unqualified name resolves to this relation, or NULL if there is no such relation."""
         relation = self.snapshot.relation_by_id(oid)
         if relation is None:
             return self.type_is_visible(oid) if is_composite(oid) else None
         return self.snapshot.is_visible(relation, self.search_path)
 
     def type_is_visible(self, oid: int) -> bool | None:
-        """Whether the bare name finds this enum, domain, row type, type of an extension, or the array over it."""
+        """Whether the unqualified name resolves to this enum, domain, row type, extension type, or array of one."""
         owner = self.snapshot.extensions.owner_of(oid)
         if owner is not None:
             return owner.name in self.snapshot.sources(self.search_path)
@@ -393,7 +393,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return None if relation is None else self.snapshot.is_visible(relation, self.search_path)
 
     def current_schemas(self, implicit: bool, session_id: int | None = None) -> list[str]:
-        """The path's schemas that exist. For a session, a leading `pg_temp` counts before it does."""
+        """Return the existing schemas of the path. For a session, a leading `pg_temp` is listed before it exists."""
         found = self.snapshot.current_schemas(self.search_path, implicit=implicit)
         first = next((name for name in self.search_path if name == "pg_temp" or name in found), "")
         if first == "pg_temp" and session_id is not None:  # new objects would go there
@@ -403,7 +403,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     # ---- definitions -----------------------------------------------------------------------------
 
     def get_expr(self, text: str, relation: int, pretty: bool = False) -> str | None:
-        """A stored expression (adbin, conbin, indexprs, indpred) as people read it."""
+        """Return a stored expression (adbin, conbin, indexprs, indpred) as readable SQL."""
         found = self.snapshot.relation_by_id(relation)
         if isinstance(found, IndexRelation):
             found = found.table
@@ -417,7 +417,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return ", ".join(self._definitions.expression(found, one, pretty=pretty) for one in unpacked_list(text))
 
     def row_security_active(self, relation: int) -> bool:
-        """Whether the policies of a table hold for the current user."""
+        """Whether a table's row security policies apply to the current user."""
         found = self.snapshot.relation_by_id(relation)
         if not isinstance(found, Table) or self.access is None:
             return False
@@ -429,7 +429,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return None if found is None else self._definitions.partition_key(found)
 
     def get_partition_constraintdef(self, oid: int) -> str | None:
-        """The condition that the rows of a partition fulfil."""
+        """Return the condition that the rows of a partition satisfy."""
         found = self.snapshot.table_by_id(oid)
         return None if found is None else partition_constraint(self.snapshot, self._definitions, found)
 
@@ -438,11 +438,11 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return partition_tree(self.snapshot, oid)
 
     def partition_ancestors(self, oid: int) -> Iterator[int]:
-        """A table or index and what it is a part of, the innermost first."""
+        """Yield a table or index, and then its ancestors from the nearest up."""
         return partition_ancestors(self.snapshot, oid)
 
     def writable(self, oid: int, column: int, include_triggers: bool) -> str:
-        """Which of 'i' INSERT, 'u' UPDATE and 'd' DELETE a relation takes, or a column if it is not 0."""
+        """Return which of 'i' (INSERT), 'u' (UPDATE) and 'd' (DELETE) a relation, or a nonzero column, supports."""
         found = self.snapshot.relation_by_id(oid)
         if not isinstance(found, Table | View):
             return ""
@@ -454,7 +454,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return self._definitions.constraint(oid, pretty=pretty)
 
     def get_statisticsdef(self, oid: int) -> tuple[str, str, list[str]] | None:
-        """Extended statistics as a statement, what they cover, and the expressions among that."""
+        """Return the definition of a statistics object, the list of what it covers, and the expressions in it."""
         return self._definitions.statistics(oid)
 
     def index_by_id(self, oid: int) -> Index | None:
@@ -463,7 +463,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return found.index if isinstance(found, IndexRelation) else None
 
     def get_indexdef(self, oid: int, column: int = 0, pretty: bool = False) -> str | None:
-        """CREATE INDEX of an index, or one of its columns (from 1)."""
+        """Return an index's CREATE INDEX statement, or one of its columns (numbered from 1)."""
         found = self.snapshot.relation_by_id(oid)
         if not isinstance(found, IndexRelation):
             return None
@@ -501,7 +501,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     # ---- descriptions ----------------------------------------------------------------------------
 
     def obj_description(self, oid: int, catalog: str | None = None) -> str | None:
-        """The comment of an object; `catalog`: where it is a row, None for anywhere."""
+        """Return an object's comment. `catalog` names the catalog table that lists the object, or is None for any."""
         return comment_on(self.snapshot, oid, catalog)
 
     def describe_object(self, classid: int, oid: int, part: int) -> str | None:
@@ -530,18 +530,18 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return self._sequences
 
     def sequence(self, oid: int, rights: str) -> SequenceDescriptor:
-        """A sequence on which the user has one of these rights, if any are named. Raises: 42P01, 42809, 42501."""
+        """Return a sequence, requiring one of the privileges in `rights`, if any. Raises: 42P01, 42809, 42501."""
         self._require_sequence(oid, rights)
         return self._own_sequences.defined(oid)
 
     def nextval(self, oid: int, for_identity: bool) -> int:
-        """The next value. That of an identity column takes no privilege. Raises: 2200H."""
+        """Return the next value. An identity column needs no privilege for this. Raises: 2200H."""
         if not for_identity:
             self._require_sequence(oid, "Uw")
         return self._own_sequences.nextval(oid)
 
     def currval(self, oid: int) -> int:
-        """The session's last value. Of an identity column it takes no privilege. Raises: 55000."""
+        """Return the session's last value. An identity column's sequence needs no privilege. Raises: 55000."""
         if not self.sequence(oid, "").identity:
             self._require_sequence(oid, "Ur")
         return self._own_sequences.currval(oid)
@@ -556,7 +556,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         self._own_sequences.setval(oid, value, called)
 
     def _require_sequence(self, oid: int, rights: str) -> None:
-        """Raises: 42501 unless the user has one of the rights."""
+        """Raise 42501 unless the user has one of these privileges on the sequence."""
         found = self.snapshot.relation_by_id(oid)
         if found is not None and not isinstance(found, SequenceDescriptor):
             raise QueryError(f'"{found.name}" is not a sequence', "42809")
@@ -568,16 +568,16 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     def has_privilege(
         self, kind: str, role: str | int, found: str | int, column: str | int | None, rights: str
     ) -> bool | None:
-        """has_..._privilege."""
+        """Implement the has_..._privilege functions."""
         return has_privilege(self, kind, role, found, column, rights)
 
     def has_role(self, role: str | int, other: str | int, rights: str) -> bool | None:
-        """pg_has_role."""
+        """Implement pg_has_role."""
         return has_role(self.snapshot, role, other, rights)
 
 
 def _owned_sequence(snapshot: CatalogSnapshot, relation: Relation, name: str) -> SequenceDescriptor | None:
-    """The sequence that a column owns; views, indexes and sequences have none. Raises: 42703."""
+    """Return the sequence that a column owns. Only table columns can own one. Raises: 42703."""
     if not isinstance(relation, (Table, View, VirtualTable)) or name in SYSTEM_COLUMNS:
         return None
     column = next((c for c in relation.columns if c.name == name and not c.dropped), None)

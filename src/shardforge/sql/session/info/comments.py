@@ -1,4 +1,4 @@
-"""Comments of objects, for obj_description."""
+"""Looks up the comments on objects, for obj_description."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _OF_NAMED_OBJECTS: Final = (
 
 
 def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str | None:
-    """The comment of an object; `catalog`: the table of pg_catalog where it is a row, None for any."""
+    """Return an object's comment. `catalog` names the catalog table that lists the object, or is None for any."""
     if catalog in (None, "pg_class"):
         relation = snapshot.relation_by_id(oid)
         if isinstance(relation, IndexRelation):

@@ -1,4 +1,4 @@
-"""The types that SQL functions are given by name, such as that of pg_input_is_valid.
+"""Resolves types that are passed to SQL functions by name, as in pg_input_is_valid.
 
 Source: PostgreSQL 18, sections 9.27.4 and 9.27.7.
 """
@@ -29,13 +29,13 @@ KEPT_MAX: Final = 64
 
 
 class NamedType:
-    """A type with its modifier and the rules of its domains."""
+    """A type with its modifier and its domain constraints."""
 
     def __init__(self, name: str, environment: BindEnvironment) -> None:
         shared = Shared(environment)
         self._oid, self._typmod, domain = written_type(shared, parse_type_name(name))
         self.modifier = -1 if domain else self._typmod
-        """The modifier that the name itself has."""
+        """The modifier written in the name itself, as opposed to one that comes from a domain."""
         fitted = coerce_typmod(Param(0, self._oid), self._typmod, ASSIGNMENT, Scope(shared))
         self._fit = compile_expression(fitted, {})
         checked = in_domains(shared, Param(0, self._oid, self._typmod), domain)
@@ -43,7 +43,7 @@ class NamedType:
         self._needs = environment.needs.listed()
 
     def refusal(self, context: EvalContext, text: str) -> QueryError | None:
-        """The reason why a text is no value of the type. Raises: the error of a domain's rule that cannot be run."""
+        """Return the error that makes `text` invalid for the type, or None. Raises if a domain check cannot be run."""
         if context.catalog.access is not None:
             context.catalog.access.check(self._needs)
         try:
@@ -63,7 +63,7 @@ class NamedType:
 
 
 class NamedTypes:
-    """The types of one snapshot under one search path. They are kept, because a query asks once for each row."""
+    """A cache of named types for one snapshot and search path. A query looks up its type once per row."""
 
     def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str], settings: BindSettings) -> None:
         self._snapshot = snapshot
@@ -72,7 +72,7 @@ class NamedTypes:
         self._kept: dict[str, NamedType] = {}
 
     def find(self, name: str) -> NamedType:
-        """The type that SQL's name for it means. Raises: 42601, 42704, 3F000."""
+        """Resolve an SQL type name. Raises: 42601, 42704, 3F000."""
         found = self._kept.get(name)
         if found is None:
             if len(self._kept) >= KEPT_MAX:

@@ -1,4 +1,4 @@
-"""pg_describe_object: what people call an object that pg_depend names by numbers.
+"""Implements pg_describe_object, which turns an object address from pg_depend into a readable description.
 
 Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (getObjectDescription).
 """
@@ -34,7 +34,7 @@ _NEW_OBJECTS: Final = {"r": "relations", "S": "sequences", "f": "functions", "T"
 
 
 class ObjectNames(Protocol):
-    """Writes the names of objects, as a search path sees them."""
+    """Formats object names relative to a search path."""
 
     snapshot: CatalogSnapshot
     search_path: abc.Sequence[str]
@@ -123,7 +123,7 @@ def _function(catalog: ObjectNames, oid: int) -> str | None:
 
 
 def operator_signature(catalog: ObjectNames, oid: int) -> str:
-    """The text of a regoperator. pg_dump writes the operators of a family by it."""
+    """Return the text form of a regoperator. pg_dump uses it to write the operators of a family."""
     for _, operator in catalog.snapshot.routines.operators():
         if operator.oid == oid:
             schema = catalog.snapshot.schema_by_id(operator.schema_id)
@@ -266,7 +266,7 @@ _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
 
 
 def describe_object(catalog: ObjectNames, classid: int, oid: int, part: int) -> str | None:
-    """The text of pg_describe_object; None for a missing object. Raises: XX000 for no class of objects."""
+    """Implement pg_describe_object. Returns None for a missing object. Raises: XX000 for an unknown class."""
     if classid == oid == 0:
         return None
     known = catalog.snapshot.relation_by_id(classid)

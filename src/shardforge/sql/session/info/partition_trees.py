@@ -1,4 +1,4 @@
-"""Partitioned tables and indexes as trees: the rows of pg_partition_tree and similar functions.
+"""Implements pg_partition_tree and related functions for partitioned tables and indexes.
 
 Source: PostgreSQL 15, src/backend/utils/adt/partitionfuncs.c.
 """
@@ -14,7 +14,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def _place(snapshot: CatalogSnapshot, oid: int) -> tuple[Table, int] | None:
-    """(the table that a table or index is of, the oid of what it is a part of, or 0); None: it is in no tree."""
+    """Return the table of a table or index and its parent's oid (0 for a root), or None if it is not in a tree."""
     found = snapshot.relation_by_id(oid)
     if isinstance(found, IndexRelation):
         return (found.table, found.index.parent) if found.index.parent or found.table.partitioning else None
@@ -24,7 +24,7 @@ def _place(snapshot: CatalogSnapshot, oid: int) -> tuple[Table, int] | None:
 
 
 def partition_tree(snapshot: CatalogSnapshot, oid: int) -> Iterator[tuple[int, int | None, bool, int]]:
-    """(oid, that of what it is a part of, whether it is a leaf, level) of a table or index and of all below it."""
+    """Yield (oid, parent oid, is leaf, level) for a table or index and all of its descendants."""
     place = _place(snapshot, oid)
     waiting = [] if place is None else [(place[0], oid, place[1], 0)]
     while waiting:
@@ -36,7 +36,7 @@ def partition_tree(snapshot: CatalogSnapshot, oid: int) -> Iterator[tuple[int, i
 
 
 def partition_ancestors(snapshot: CatalogSnapshot, oid: int) -> Iterator[int]:
-    """A table or index and what it is a part of, the innermost first."""
+    """Yield a table or index, and then its ancestors from the nearest up."""
     while oid and (place := _place(snapshot, oid)) is not None:
         yield oid
         oid = place[1]

@@ -1,4 +1,4 @@
-"""has_..._privilege and pg_has_role: what a role may do, as SQL functions ask.
+"""Implements the has_..._privilege functions and pg_has_role.
 
 Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_name and similar functions).
 """
@@ -28,7 +28,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 
 Wanted = set[tuple[str, bool]]
-"""(letter, with grant option) of each right of which one is enough."""
+"""The requested privileges as (letter, with grant option). Holding any one of them is sufficient."""
 
 _RELATION: Final = {
     "SELECT": "r",
@@ -58,7 +58,7 @@ _RIGHTS: Final = {
     "foreign_data_wrapper": {"USAGE": "U"},
 }
 _NEVER_MADE: Final = {"server": "server", "foreign_data_wrapper": "foreign-data wrapper"}
-"""The kinds of which there are no objects, as errors name them."""
+"""Object kinds that cannot be created here, with their names in error messages."""
 
 
 def _listed(text: str) -> Iterator[str]:
@@ -67,12 +67,12 @@ def _listed(text: str) -> Iterator[str]:
 
 
 def _wanted(kind: str, text: str) -> Wanted:
-    """The rights of a comma-separated list. Raises: 22023."""
+    """Parse a comma-separated list of privileges. Raises: 22023."""
     found = set()
     for part in _listed(text):
         word = part.upper() if part.isascii() else part
         name = word.removesuffix(" WITH GRANT OPTION")
-        if (kind, name) == ("table", "RULE"):  # nobody has this right of old releases, but tools still ask
+        if (kind, name) == ("table", "RULE"):  # an obsolete privilege that no role has, but that tools still ask for
             continue
         letter = _RIGHTS[kind].get(name)
         if letter is None:
@@ -82,7 +82,7 @@ def _wanted(kind: str, text: str) -> Wanted:
 
 
 class NameLookup(Protocol):
-    """Finds the objects that names mean under a search path."""
+    """Resolves object names using a search path."""
 
     snapshot: CatalogSnapshot
 
@@ -95,7 +95,7 @@ class NameLookup(Protocol):
 def has_privilege(
     known: NameLookup, kind: str, role: str | int, given: str | int, column: str | int | None, text: str
 ) -> bool | None:
-    """Whether a role has one of the rights on an object; None when there is no such object."""
+    """Whether a role has any of the privileges on an object, or None if there is no such object."""
     wanted = _wanted(kind, text)
     who = _role(known.snapshot, role)
     superuser = who is not None and who.superuser and bool(wanted)
@@ -125,7 +125,7 @@ def has_privilege(
 def has_large_object_privilege(
     catalog: CatalogSnapshot, role: str | int, found: LargeObject | None, text: str
 ) -> bool | None:
-    """`has_privilege` for a large object, which is a row and no part of the catalog."""
+    """Like `has_privilege`, for a large object, which is stored as a row rather than in the catalog."""
     wanted, who = _wanted("largeobject", text), _role(catalog, role)
     if found is None:
         return None
@@ -158,7 +158,7 @@ def _has(
 
 
 def _columns(found: Securable | VirtualTable, kind: str, column: str | int | None) -> Iterable[int] | None:
-    """The columns whose own rights count as well; None when there is no such column."""
+    """Return the columns whose column privileges also count, or None if there is no such column."""
     if not isinstance(found, (Table, View, VirtualTable)) or kind not in ("column", "any_column"):
         return ()
     live = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
@@ -176,7 +176,7 @@ def _columns(found: Securable | VirtualTable, kind: str, column: str | int | Non
 
 
 def _object(known: NameLookup, kind: str, given: str | int) -> Securable | VirtualTable | pgdata.ProcRow | bool | None:
-    """The object; True: one that everybody may use. Raises what there is to say of a name that means nothing."""
+    """Resolve an object. Returns True for one that every role may use. Raises if a name does not exist."""
     catalog = known.snapshot
     if kind in ("table", "column", "any_column", "sequence"):
         relation = catalog.relation_by_id(known.regclass_in(given) if isinstance(given, str) else given)
@@ -184,7 +184,7 @@ def _object(known: NameLookup, kind: str, given: str | int) -> Securable | Virtu
             raise QueryError(f'"{relation.name}" is not a sequence', "42809")
         if relation is None or isinstance(relation, (Table, View, SequenceDescriptor, VirtualTable)):
             return relation
-        return True  # an index, on which there are no rights
+        return True  # an index, which has no privileges
     if kind == "schema":
         return catalog.schema_by_id(known.regnamespace_in(quote_identifier(given)) if isinstance(given, str) else given)
     if kind == "database":
@@ -203,7 +203,7 @@ def _object(known: NameLookup, kind: str, given: str | int) -> Securable | Virtu
 
 
 def _role(catalog: CatalogSnapshot, given: str | int) -> Role | None:
-    """The role that is asked about; None: only what everybody may counts. Raises: 42704."""
+    """Resolve the role to check. None means that only the privileges of PUBLIC count. Raises: 42704."""
     if isinstance(given, int):
         return catalog.role_by_id(given)
     if given == "public":
@@ -215,7 +215,7 @@ def _role(catalog: CatalogSnapshot, given: str | int) -> Role | None:
 
 
 def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: str) -> bool | None:
-    """pg_has_role."""
+    """Implement pg_has_role."""
     who, wanted = _role(catalog, role), _role(catalog, other)
     if wanted is None:
         return None

@@ -1,4 +1,4 @@
-"""The answers of the SQL functions by which a subscriber asks for the tables of publications."""
+"""Implements the SQL functions that a subscriber uses to list the tables of publications."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from shardforge.sql.virtual.indexes import vector
 
 
 class PublishedTables:
-    """A part of `CatalogFunctions`."""
+    """The publication lookups of `CatalogFunctions`."""
 
     snapshot: CatalogSnapshot
 
     def relation_is_publishable(self, oid: int) -> bool | None:
-        """Whether a publication can have a relation; None if there is no such relation."""
+        """Whether a relation can be published, or None if there is no such relation."""
         found = self.snapshot.relation_by_id(oid)
         return None if found is None else is_publishable(found)
 
     def replica_identity_index(self, oid: int) -> int | None:
-        """The index by which a subscriber finds a table's rows."""
+        """Return the index that a subscriber uses to identify a table's rows."""
         table = self.snapshot.table_by_id(oid)
         index = None if table is None else identity_index(table)
         return None if index is None else index.id
@@ -39,7 +39,7 @@ class PublishedTables:
         return [self._row_of(one) for one in self._published_by(name)]
 
     def tables_of_publications(self, names: Array) -> list[tuple[int, int, Array | None, str | None]]:
-        """The same for several publications, with their oids. A partition that is sent as its ancestor is left out."""
+        """Like `publication_tables`, for several publications. Omits partitions that are published via an ancestor."""
         found = [one for name in each(names.elements) for one in self._published_by(name)]
         shown = {one.shown.id for one in found}
         return [
@@ -55,7 +55,7 @@ class PublishedTables:
         return tables_of(self.snapshot, publication)
 
     def _row_of(self, published: Published) -> tuple[int, Array | None, str | None]:
-        """From version 16 on the columns are always listed. A subscriber would otherwise expect generated ones."""
+        """Build a result row. From version 16 the columns are always listed, or a subscriber expects generated ones."""
         _, table, listed = published
         columns = [] if listed is None else list(listed.columns)
         if self.snapshot.database.postgresql_version >= 16:

@@ -1,6 +1,7 @@
-"""The catalog's answers to SQL functions about text search and collations: names, oids, lexemes of words.
+"""Catalog lookups for the SQL functions on text search and collations: names, oids and dictionaries.
 
-`CatalogFunctions` is one of these; it lives as long as nobody changes the catalog, and so does what is kept here.
+`CatalogFunctions` inherits from `SearchObjects`. It is replaced whenever the catalog changes, which also discards what
+is cached here.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from shardforge.sql.types import oids
 
 
 class SearchObjects:
-    """Answers from one snapshot, under one search path."""
+    """Text search and collation lookups, against one snapshot and one search path."""
 
     def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str], settings: BindSettings) -> None:
         self.snapshot = snapshot
@@ -35,7 +36,7 @@ class SearchObjects:
         return Shared(BindEnvironment(self.snapshot, self.search_path, self._settings))
 
     def _written(self, target: int, text: str) -> int:
-        """The oid that a literal of a reg* type means. Raises: 42501 for a schema that the user may not use."""
+        """Resolve a literal of a reg* type to an oid. Raises: 42501 for a schema that the user may not use."""
         return lookup_reg_literal(self._binding(), target, text)
 
     def _shown(self, oid: int) -> str:
@@ -69,12 +70,12 @@ class SearchObjects:
         return self._shown(oid)
 
     def object_is_visible(self, oid: int) -> bool | None:
-        """Whether the bare name of such an object finds it; NULL for no object."""
+        """Whether the object's unqualified name resolves to it, or NULL if there is no such object."""
         found = object_by_id(self.snapshot, oid)
         return None if found is None else is_visible(self.snapshot, found, self.search_path)
 
     def configuration_setting(self, name: str) -> str:
-        """The value of default_text_search_config for a name: with its schema. Raises: 22023, 42602."""
+        """Return the schema-qualified value of default_text_search_config for a name. Raises: 22023, 42602."""
         parts = split_name(name)
         try:
             found = object_named(self.snapshot, SearchConfiguration, parts, self.search_path)
@@ -96,12 +97,12 @@ class SearchObjects:
         return found.template, found.options, found.files
 
     def search_mappings(self, oid: int) -> Mapping[int, tuple[int, ...]]:
-        """The oids of a configuration's dictionaries, by the kind of tokens."""
+        """Return the oids of a configuration's dictionaries, by token type."""
         found = self._object(SearchConfiguration, oid)
         return {} if found is None else {mapping.token: mapping.dictionaries for mapping in found.mappings}
 
     def search_configuration(self, oid: int) -> Configuration | None:
-        """The text search configuration of an oid; None: there is none."""
+        """Return the text search configuration with this oid, or None."""
         known = self._configurations.get(oid)
         if known is None and self._object(SearchConfiguration, oid) is not None:
             used = self.search_mappings(oid).items()
@@ -110,5 +111,5 @@ class SearchObjects:
         return known
 
     def search_dictionary(self, oid: int) -> Dictionary | None:
-        """The text search dictionary of an oid; None: there is none."""
+        """Return the text search dictionary with this oid, or None."""
         return None if self._object(SearchDictionary, oid) is None else dictionary(self._definition(oid))

@@ -1,4 +1,4 @@
-"""How many bytes tables, indexes and databases take, by what the files of their shards say (`storage.tally`)."""
+"""Reports the sizes of tables, indexes and databases, from the tallies in their shards' files (`storage.tally`)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
 _TABLES: Final = (b"g", b"s")
-"""The span of the keys of all tables."""
+"""The key span that covers all tables."""
 
 
 def _account(table: Table, index: Index) -> bytes:
@@ -40,7 +40,7 @@ def _in_blocks(size: int) -> int:
 
 
 class Sizes:
-    """Sizes of what one snapshot of the catalog names; None for what it does not."""
+    """Reports the sizes, in bytes, of the objects in one catalog snapshot. Returns None for unknown objects."""
 
     def __init__(self, store: Store | StaleStore, catalogs: CatalogStore, snapshot: CatalogSnapshot) -> None:
         self._coordinator = store.coordinator
@@ -48,7 +48,10 @@ class Sizes:
         self._snapshot = snapshot
 
     def relation(self, oid: int) -> int | None:
-        """A table without its indexes, an index, a sequence. A primary key takes nothing: the table is its index."""
+        """Return the size of an index, a sequence, or a table without its indexes.
+
+        A primary key has size 0, because the table itself is stored as that index.
+        """
         found = self._snapshot.relation_by_id(oid)
         if isinstance(found, Table):
             return self._index(found, found.indexes[0])
@@ -59,19 +62,19 @@ class Sizes:
         return None if found is None else 0
 
     def indexes(self, oid: int) -> int | None:
-        """The indexes of a table."""
+        """Return the total size of a table's indexes."""
         found = self._snapshot.relation_by_id(oid)
         if isinstance(found, Table):
             return sum(self._index(found, index) for index in found.indexes[1:])
         return None if found is None else 0
 
     def total(self, oid: int) -> int | None:
-        """A table with its indexes."""
+        """Return the size of a table including its indexes."""
         relation, indexes = self.relation(oid), self.indexes(oid)
         return None if relation is None or indexes is None else relation + indexes
 
     def database(self, which: int | str) -> int | None:
-        """The catalog of a database, and all its tables and indexes. Raises: 3D000 for an unknown name."""
+        """Return the size of a database's catalog, tables and indexes. Raises: 3D000 for an unknown name."""
         for database in self._snapshot.databases():
             if which in (database.id, database.name):
                 catalog = self._catalogs.current(database.name)
@@ -81,7 +84,7 @@ class Sizes:
         return None
 
     def tablespace(self, which: int | str) -> int | None:
-        """All databases are in `pg_default`; `pg_global` has what they share. Raises: 42704 for an unknown name."""
+        """Return the size of `pg_default` (all databases) or `pg_global` (shared). Raises: 42704 for other names."""
         if which in (GLOBAL_TABLESPACE, "pg_global"):
             return self._catalog(("database", "role"), 0)
         if which in (DEFAULT_TABLESPACE, "pg_default"):
@@ -91,18 +94,18 @@ class Sizes:
         return None
 
     def rows(self, table: Table) -> tuple[int, int]:
-        """About how many rows a table has, and how many old versions of rows."""
+        """Estimate a table's numbers of live rows and of old row versions."""
         found = self._entries(table, table.indexes[0])
         return found.rows, max(found.versions - found.rows, 0)
 
     def _catalog(self, kinds: Iterable[str], database_id: int) -> int:
-        """The descriptors of some kinds of objects."""
+        """Return the size of the descriptors of these kinds of objects."""
         starts = [meta_key("catalog", kind, database_id) for kind in kinds]
         spans = [(start, prefix_end(start)) for start in starts]
         return sum(self._tally(spans, [account_of(start) for start in starts]).sizes)
 
     def _tables(self, catalog: CatalogSnapshot) -> int:
-        """All tables and indexes of a database, by one call to each shard."""
+        """Return the size of all tables and indexes of a database, with one call to each shard."""
         accounts: list[bytes] = []
         colocated: list[tuple[Table, Index]] = []
         for table in catalog.tables():
@@ -114,7 +117,7 @@ class Sizes:
                     accounts.append(_account(table, index))
         if colocated and self._databases_with_shard_keys() == 1:
             accounts.append(COLOCATED)
-            least, colocated = len(colocated) * BLOCK_BYTES, []  # each of these is rounded up when it is asked for
+            least, colocated = len(colocated) * BLOCK_BYTES, []  # each is rounded up when queried alone
         else:
             least = 0
         sizes = self._tally([_TABLES], accounts).sizes if accounts else []
@@ -125,10 +128,10 @@ class Sizes:
         return sum(any(table.sharding.kind == "colocated" for table in one.tables()) for one in catalogs)
 
     def _index(self, table: Table, index: Index) -> int:
-        """In whole blocks, since whoever divides the size by that of a block takes 0 for an empty table.
+        """Return an index's size, rounded up to whole blocks because callers take zero blocks to mean an empty table.
 
-        Files cannot tell apart the tables with a shard key, so a sample does. It may miss all rows of a table that lie
-        between those of others, so such a table has a block at least.
+        File tallies cannot distinguish between tables with a shard key, so those are sampled. A sample can miss all
+        rows of a table that is interleaved with others, so such a table is reported as at least one block.
         """
         space = IndexSpace(table, index)
         least = BLOCK_BYTES if table.sharding.kind == "colocated" else 0

@@ -1,4 +1,4 @@
-"""Finds the one value of the shard key under which a query reads all its rows."""
+"""Determines whether all rows that a query reads have the same shard key value, and computes their key prefix."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.sql.plan.table_forms import space_of
 
 
 class _Tenant:
-    """For each column of the shard key, the expressions that the scans compare it with."""
+    """For each shard key column, the expressions that the scans compare it with."""
 
     def __init__(self, columns: list[list[Function]], types: list[int]) -> None:
         self._columns = columns
@@ -31,7 +31,7 @@ class _Tenant:
 
 
 def confinement_of(plan: nodes.Node) -> Function | None:
-    """A function of the parameters: the prefix of all keys that the plan reads, or None if they have none."""
+    """Return a function from the parameters to the common prefix of all keys that the plan reads, or None."""
     scans = [node for node in nodes.all_below(plan) if isinstance(node, nodes.TableScan)]
     first = scans[0]
     if len(scans) == 1 and first.access.single and first.access.index.primary:
@@ -45,14 +45,14 @@ def confinement_of(plan: nodes.Node) -> Function | None:
 
 
 def _shard_key_types(scan: nodes.TableScan) -> list[int]:
-    """There are none unless the scan stays under one value."""
+    """Return the shard key's types, or an empty list unless the scan is confined to one shard key value."""
     if scan.access.shard is None or scan.access.gathers:
         return []
     return shard_key_types(scan.table, space_of(scan.table, scan.access.index).shard_key)
 
 
 def _compared_with(scans: list[nodes.TableScan], place: int) -> list[Function]:
-    """The given values for a column of the shard key. A scan may also take it from the same column of another scan."""
+    """Return the expressions that a shard key column must equal, ignoring joins to that column of another scan."""
     joined = {
         column
         for scan in scans
@@ -61,7 +61,7 @@ def _compared_with(scans: list[nodes.TableScan], place: int) -> list[Function]:
     }
     given: list[tree.Expression] = []
     for scan in scans:
-        assert scan.access.shard is not None, "it stays under one value"
+        assert scan.access.shard is not None, "the scan is confined to one value"
         value = scan.access.shard[place]
         while isinstance(value, tree.Relabel):
             value = value.arg

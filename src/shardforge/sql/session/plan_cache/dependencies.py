@@ -1,4 +1,4 @@
-"""What a plan has read of the catalog, and whether another snapshot of the catalog would answer the same."""
+"""Records the catalog lookups behind a plan, and checks whether they give the same results in another snapshot."""
 
 from __future__ import annotations
 
@@ -16,42 +16,42 @@ DEFINITION: Final = "definition"
 STATISTICS: Final = "statistics"
 
 SETS_OF_MAPS: Final[dict[str, Any]] = {"routines": RoutineIndex, "user_types": UserTypes}
-"""Each slot of these sets is a map, whose entries are recorded as those of the snapshot's own maps are."""
+"""Each slot of these objects is a map, whose lookups are recorded like those in the snapshot's own maps."""
 _WHOLE: Final = [name for name in SETS if name not in SETS_OF_MAPS]
 _INNER_MAPS: Final = [f"{name}.{slot}" for name, kind in SETS_OF_MAPS.items() for slot in kind.__slots__]
 MAP_OF: Final[dict[str, Any]] = {name: attrgetter(name) for name in [*MAPS, *_INNER_MAPS]}
-"""For the name of each recorded map, the function that takes it from a snapshot."""
+"""For each recorded map, by name, the function that gets it from a snapshot."""
 
 
 class Dependencies:
-    """The answers of a catalog to the look-ups of one plan. A `RecordingCatalog` fills them in."""
+    """The results of one plan's catalog lookups, filled in by a `RecordingCatalog`."""
 
     def __init__(self, catalog: CatalogSnapshot, scope: tuple[object, ...]) -> None:
         self.scope = scope
-        """The database, the search path and the settings under which names were looked up."""
+        """The database, search path and settings under which names were resolved."""
         self.entries: dict[tuple[str, Any], object] = {}
-        """By the name of a map and a key. None: it had no such entry."""
+        """Lookup results by (map name, key). None means that the key was not found."""
         self.listed: dict[str, object] = {}
-        """The maps that were read whole."""
+        """The maps that were read in full."""
         self.statistics: dict[int, tuple[Table, TableStatistics | None]] = {}
         self.names: set[str] = set()
-        """The names of relations and types that were looked for, in whichever schema."""
+        """The names of the relations and types that were looked up, in any schema."""
         self.complete = True
-        """False if some look-ups were not recorded. Any DDL then ends the plan."""
+        """False if some lookups were not recorded, in which case any DDL invalidates the plan."""
         self._sets = [getattr(catalog, name) for name in _WHOLE]
         self._definitions: int = catalog.definitions_version
         self.checked: int = catalog.version
-        """The version of the last snapshot in which they held."""
+        """The version of the last snapshot in which the dependencies were valid."""
 
     def include(self, other: Dependencies) -> None:
-        """Depend also on what another plan has read. That one holds in the same snapshot."""
+        """Add the dependencies of another plan, which must be valid in the same snapshot."""
         self.entries.update(other.entries)
         self.listed.update(other.listed)
         self.names.update(other.names)
         self.complete = self.complete and other.complete
 
     def broken_by(self, catalog: CatalogSnapshot) -> str:
-        """DEFINITION or STATISTICS if the plan does not suit this snapshot, and else an empty text."""
+        """Return why the plan is invalid in this snapshot (DEFINITION or STATISTICS), or "" if it is valid."""
         if catalog.definitions_version != self._definitions and not self._has_same_definitions(catalog):
             return DEFINITION
         for table, statistics in self.statistics.values():
@@ -61,7 +61,7 @@ class Dependencies:
         return ""
 
     def touches(self, catalog: CatalogSnapshot, temporary: Schema) -> bool:
-        """Whether the plan might have become another one with this temporary schema in its search path."""
+        """Whether the plan could have been different with this temporary schema on its search path."""
         if ("_schemas", temporary.id) in self.entries or "_schemas" in self.listed:
             return True
         if ("_schema_names", temporary.name) in self.entries or ("_schema_names", "pg_temp") in self.entries:
@@ -69,11 +69,11 @@ class Dependencies:
         return any(catalog.relation_in(temporary, name) is not None for name in self.names)
 
     def relation_names(self) -> list[tuple[int, str]]:
-        """The schema and the name of each look-up of a relation, also of those that found none."""
+        """Return (schema, name) for each relation lookup, including those that found nothing."""
         return [key for name, key in self.entries if name == "_by_name"]
 
     def has_same_sets(self, catalog: CatalogSnapshot) -> bool:
-        """Whether the parts of the catalog on which every plan depends are the same."""
+        """Whether the parts of the catalog that every plan depends on are unchanged."""
         return all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))
 
     def _has_same_definitions(self, catalog: CatalogSnapshot) -> bool:

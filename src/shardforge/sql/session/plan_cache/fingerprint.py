@@ -1,8 +1,9 @@
-"""The number under which a plan travels: a digest of its bound tree, which is the same in every process.
+"""Computes the digest of a plan's bound tree, which identifies the plan in routed requests between processes.
 
-One text need not give the same tree twice. A literal such as 'now' is read when it is bound, a temporary table may hide
-another, and a plan cache may have lifted other literals. All of that shows in the tree. And since the number says what
-the plan means, it cannot come to mean another one when a process starts again.
+The statement's text is not enough, because one text can produce different trees: a literal such as 'now' is evaluated
+at bind time, a temporary table can shadow another table, and each plan cache may have parameterized different literals.
+The tree reflects all of that. Because the digest is derived from the plan's meaning, it also cannot refer to a
+different plan after a process restarts.
 """
 
 from __future__ import annotations
@@ -16,35 +17,35 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 
 PARTS_MAX: Final = 4000
-"""A larger tree would hold up the others, because nothing here yields."""
+"""Maximum tree size. This code does not yield, so a larger tree would block the event loop."""
 _DIGEST_BYTES: Final = 16
 
 
 class Fingerprint(NamedTuple):
-    """A tree's digest, and the types of the parameters that it uses, by their indexes."""
+    """A tree's digest, and the types of the parameters that it uses, by index."""
 
     digest: bytes
     parameters: dict[int, int]
 
 
 def fingerprint_of(bound: object) -> Fingerprint | None:
-    """None: the tree is large, or has a part that only this process can name."""
+    """Return a tree's fingerprint, or None if it is too large or has a part that only this process can identify."""
     words: list[str] = []
     parameters: dict[int, int] = {}
     parts: list[Any] = [bound]
     for part in parts:
-        if isinstance(part, tree.Param):  # what the planner has `expected` of it does not change its meaning
+        if isinstance(part, tree.Param):  # the value that the planner `expected` does not affect the meaning
             if parameters.setdefault(part.index, part.type) != part.type:
                 return None
             words.append(f"${part.index} {part.type} {part.typmod}")
-        elif isinstance(part, Table):  # the catalogs are compared at each call
+        elif isinstance(part, Table):  # the catalogs are compared on every call
             words.append(f"table {part.id}")
         elif (inner := _parts_of(part)) is not None:
             if len(parts) + len(inner) > PARTS_MAX:
                 return None
             words.append(f"{type(part).__name__} {len(inner)}")
             parts.extend(inner)
-        elif repr(part) == object.__repr__(part):  # it shows only an address
+        elif repr(part) == object.__repr__(part):  # its repr is only a memory address
             return None
         else:
             words.append(ascii(part))

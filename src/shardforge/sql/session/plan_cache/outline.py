@@ -1,4 +1,7 @@
-"""A statement about partitioned tables, before its partitions are chosen (`preparing/partition_plans.py`)."""
+"""Defines the *outline*: a bound statement on partitioned tables whose partitions have not been chosen yet.
+
+`preparing/partition_plans.py` chooses the partitions for each execution, and plans the outline for them.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +18,20 @@ from shardforge.sql.session.plan_cache.tables_used import TableUse
 
 
 class Outline:
-    """What the plans for some partitions are made of. It owns these plans, so they end with it."""
+    """The input for planning a statement for specific partitions. It owns those plans, which are freed with it."""
 
     def __init__(self, bound: BoundStatement, choice: PartitionChoice) -> None:
         self.bound = bound
         self.choice = choice
         self.combinations = 0
-        """How many plans it has needed that have several partitions."""
+        """The number of multi-partition plans that it has needed."""
         self.numbers: dict[object, int] = {}
-        """The number of each of its plans in `PartitionPlans`, by the plan's partitions."""
+        """Maps a set of partitions to the number of its plan in `PartitionPlans`."""
         self.plans: dict[int, tuple[object, PartitionPlan]] = {}
 
 
 class PartitionPlan(NamedTuple):
-    """The plan of an outline for some partitions."""
+    """The plan of an outline for specific partitions."""
 
     executable: Executable
     dependencies: Dependencies
@@ -37,9 +40,10 @@ class PartitionPlan(NamedTuple):
 
 
 class PartitionPlans:
-    """Bounds the plans of all outlines together. The least recently used goes first.
+    """Limits the total number of plans of all outlines, evicting the least recently used.
 
-    It keeps no plan alive. Each new partition ends the outlines of its table, whose plans hold all its former bounds.
+    It holds only weak references, because each new partition invalidates its table's outlines, whose plans reference
+    all of the old partition bounds.
     """
 
     def __init__(self, size_max: int) -> None:
@@ -48,7 +52,7 @@ class PartitionPlans:
         self._made = 0
 
     def get(self, outline: Outline, partitions: object) -> PartitionPlan | None:
-        """The plan of an outline for some partitions, now the most recently used."""
+        """Return an outline's plan for these partitions, if any, and mark it as most recently used."""
         number = outline.numbers.get(partitions)
         if number is None:
             return None
@@ -56,7 +60,7 @@ class PartitionPlans:
         return outline.plans[number][1]
 
     def put(self, outline: Outline, partitions: object, plan: PartitionPlan) -> None:
-        """Keep a plan, in the place of any for the same partitions."""
+        """Cache a plan, replacing any plan for the same partitions."""
         self._made += 1
         number = outline.numbers.setdefault(partitions, self._made)
         outline.plans[number] = partitions, plan

@@ -1,4 +1,4 @@
-"""A prepared statement. A session prepares it again when its dependencies no longer hold."""
+"""Defines `Prepared`, a statement that is ready to run. A session replans it when its dependencies change."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from shardforge.sql.types.values import Array
 from shardforge.telemetry.statement_tallies import Tally
 
 PLAN_WEIGHT: Final = 100
-"""Freeing the plan of a short statement takes as long as freeing this number of rows."""
+"""The cost of freeing a short statement's plan, as a number of rows that take equally long to free."""
 
 
 @dataclass(slots=True)
@@ -38,49 +38,49 @@ class Prepared:
     dependencies: Dependencies
     declared_types: tuple[int, ...] = ()
     by_sql: bool = False
-    """Made by PREPARE rather than by the protocol."""
+    """Whether it was created by PREPARE rather than by the protocol."""
     locks: tuple[TableUse, ...] = ()
     """The tables to lock before it runs."""
     constants: tuple[Any, ...] | None = None
-    """The values of the literals that have become parameters: the executable runs with them."""
+    """The values of the literals that were turned into parameters. They are the executable's arguments."""
     variables: Variables | None = None
-    """The variables of the routine that it is a part of."""
+    """The variables of the routine that contains the statement."""
     needs: tuple[Need, ...] = ()
-    """The rights that it takes."""
+    """The privileges that it requires."""
     parameter_domains: Mapping[int, int] = field(default_factory=dict)
-    """The domains that were declared as types of parameters, by their places."""
+    """The domains that were declared as parameter types, by parameter position."""
     steps: tuple[Step, ...] | None = None
-    """Where rules hold for it: the statements that are carried out, perhaps none."""
+    """If rules apply to the statement, the statements that run instead, possibly none."""
     later_free: LaterFree | None = None
-    """Frees the executable later, where the text is long."""
+    """For a long statement, frees the executable in the background."""
     cell_readers: tuple[tuple[int, CellReader], ...] = ()
-    """In a plan that `values_plans` shares: for each constant, the number of a long VALUES and how that is read."""
+    """In a plan shared by `values_plans`: for each constant, the number of a long VALUES list and its reader."""
     origin: Prepared | None = None
     """The cached statement whose plan it shares."""
     tally: Tally | None = None
-    """Where its runs are counted, and those of the statements that share its plan."""
+    """The metrics of its executions, and of those of the statements that share its plan."""
     reads: bool = False
     """Whether it reads at a snapshot; see `reads_rows`."""
     part: str | None = None
-    """Which part of its text it is, such as the query of DECLARE; empty for the whole. None: its plan is not shared.
+    """Which part of its text it is, such as the query of DECLARE. Empty for the whole, None if the plan is not shared.
 
-    The text and the part together determine the tree.
+    The text and the part together determine the parse tree.
     """
     miss: str = ""
-    """Why it had to be planned, until its tally has counted that."""
+    """The reason for the plan cache miss, until its tally has counted it."""
     gathered: Lifted | None = None
-    """Where its plan takes lists of parameters as arrays: which of its own parameters make those of the plan."""
+    """If its plan takes parameter lists as arrays, how its own parameters map to those of the plan."""
     known_route: Route | None = None
     outline: Outline | None = None
-    """Set while its partitions have still to be chosen. Its own executable must not run then."""
+    """Set until its partitions have been chosen. Its own executable must not run until then."""
     is_chosen: bool = False
-    """Whether its plan has only the partitions for the values `chosen_for`, or for any values if these are None."""
+    """Whether its plan covers only the partitions for the values `chosen_for`, or for any values if that is None."""
     calls_see_writes: bool = True
     """Whether its functions may return values that depend on the transaction's writes; see `sees_writes`."""
     chosen_for: Sequence[Any] | None = None
 
     def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
-        """One execution of an outline, with the plan for its values."""
+        """Return one execution of an outline, with the plan for its values."""
         made = self.for_statement(self.statement, self.constants)
         made.parameter_types, made.gathered, made.origin = self.parameter_types, self.gathered, self.origin
         made.executable, made.dependencies, made.locks, made.known_route = plan
@@ -88,7 +88,7 @@ class Prepared:
         return made
 
     def route(self) -> Route:
-        """What its plan keeps about running at leaders."""
+        """Return its plan's routing state."""
         planned = self if self.is_chosen else self.origin or self
         if planned.known_route is None:
             assert self.executable is not None, "only a plan is routed"
@@ -96,10 +96,10 @@ class Prepared:
         return planned.known_route
 
     def arguments(self, params: Sequence[Any]) -> Sequence[Any]:
-        """What its executable runs with, for these values of its parameters.
+        """Return the executable's arguments for these parameter values.
 
-        A statement that is planned again while it runs gets a plan of its own text. So the given values stay in
-        their places, and a plan with gathered lists counts its parameters from the end.
+        A statement that is replanned during execution gets a plan for its own text. The original values therefore keep
+        their positions, and a plan that takes lists as arrays indexes its parameters from the end.
         """
         if self.constants is not None:
             return self.constants
@@ -111,7 +111,7 @@ class Prepared:
         return [*params, *made]
 
     def for_statement(self, statement: Statement, constants: tuple[Any, ...] | None) -> Prepared:
-        """Another statement that runs by this one's plan. It is a hot path, on which `replace` takes too long."""
+        """Return another statement that shares this plan. This is a hot path, where `replace` would be too slow."""
         return Prepared(
             statement,
             self.kind,
@@ -138,7 +138,7 @@ class Prepared:
         )
 
     def may_show_writes(self, owner: LockOwner) -> bool:
-        """Whether its client gets rows that may depend on the writes of the transaction with these locks."""
+        """Whether its result rows may depend on the writes of the transaction that holds these locks."""
         if self.kind == "copystmt":
             return not self.node["CopyStmt"].get("is_from")
         if self.columns is None or self.kind == "variableshowstmt":
@@ -148,24 +148,24 @@ class Prepared:
         return any(owner.may_write(use.table) for use in self.locks)
 
     def take_miss(self, inner: Prepared) -> None:
-        """If a statement that this one runs had to be planned, have that counted for this one, which clients know."""
+        """Attribute a nested statement's plan cache miss to this statement, which is the one that clients see."""
         planned = inner.origin or inner
         if planned.miss:
             self.miss, self.tally, planned.miss = planned.miss, None, ""
 
     @property
     def has_plan(self) -> bool:
-        """False for a command that the session carries out by itself."""
+        """Whether it has a plan. False for a utility command, which the session runs directly."""
         return self.executable is not None or self.steps is not None
 
     @property
     def node(self) -> dict[str, Any]:
-        """The parser's tree: one key, the node's name."""
+        """The parse tree: a dict whose only key is the node's name."""
         return self.statement.node
 
     @property
     def described_types(self) -> tuple[int, ...]:
-        """The parameters' types as clients are told them: domains by their own names."""
+        """The parameter types as reported to clients, with domains rather than their base types."""
         return tuple(self.parameter_domains.get(n, oid) for n, oid in enumerate(self.parameter_types))
 
     @property
@@ -175,7 +175,7 @@ class Prepared:
 
     @property
     def tag(self) -> str:
-        """The word of the command tag."""
+        """The command tag without the row count."""
         return "INSERT 0" if self.kind == "insert" else self.kind.upper()
 
     @property
@@ -184,21 +184,21 @@ class Prepared:
         return [(column.name, column.type) for column in self.columns or ()]
 
     def parsed(self) -> Statement:
-        """The statement with its whole tree, which it does not keep if it runs by another one's plan."""
+        """Return the statement with its own parse tree, reparsing it if it shares another statement's plan."""
         borrowed = self.constants is not None or self.origin is not None
         return parse(self.text)[0] if borrowed and not self.part else self.statement
 
 
 @dataclass(slots=True)
 class Step:
-    """One of the statements that rules put in the place of another."""
+    """One of the statements that rules have rewritten a statement into."""
 
     prepared: Prepared
     counts: bool = False
-    """Whether its command tag is that of the whole."""
+    """Whether its command tag becomes the tag of the original statement."""
 
 
 def release_all(statements: dict[str, Prepared]) -> None:
-    """Forget named statements. Many are freed little by little."""
+    """Remove all named statements. If there are many, they are freed incrementally."""
     free_later(list(statements.values()), PLAN_WEIGHT)
     statements.clear()

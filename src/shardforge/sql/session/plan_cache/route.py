@@ -1,4 +1,4 @@
-"""What a plan keeps about running at leaders: the forms of its values, and how it has fared at each node."""
+"""Per-plan state for routing to shard leaders: the codecs for parameters and rows, and a backoff per node."""
 
 from __future__ import annotations
 
@@ -22,45 +22,45 @@ from shardforge.storage.rows.packing import Packing, unpacked
 from shardforge.storage.rows.rowcodec import RowCodec
 
 UNKNOWN_PLAN: Final = 2
-"""A leader declines for this reason when it lacks the plan. The next call then carries the statement's text again."""
+"""The decline reason of a leader that does not have the plan. The next call then resends the statement's text."""
 REQUEST_BYTES_MAX: Final = 1 << 15
 RETURNING_BYTES_MAX: Final = 1 << 13
-"""A receipt stores the row, and the server sends it without a pause."""
+"""Limit for a RETURNING row, which is stored with the commit's result and sent by the server without yielding."""
 RESULT_BYTES_MAX: Final = 1 << 16
 FREE_DECLINES: Final = 2
-"""The first two declines in a row have no consequence: the leader has had to plan, or a key was busy."""
+"""The first two consecutive declines cause no backoff: the leader may have had to plan, or a key was locked."""
 DECLINES_MAX: Final = 12
-"""From then on, about one statement in a thousand tries."""
+"""At this many consecutive declines the backoff stops growing, and about one statement in a thousand is routed."""
 _ALWAYS_SENT: Final = frozenset(
     {oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.FLOAT4, oids.FLOAT8, oids.NUMERIC}
     | {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.BYTEA, oids.UUID, oids.JSON, oids.JSONB, oids.INET}
     | {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL}
 )
-"""Each value of these types has a text and a binary form."""
+"""Every value of these types can be converted to both text and binary format."""
 
 
 class Backoff:
-    """How a plan has fared at one node. Each further decline in a row doubles the statements that do not try."""
+    """The backoff of one plan at one node. Each consecutive decline doubles the executions that skip routing."""
 
     def __init__(self) -> None:
         self.is_known = False
-        """Whether the node had the plan at its last answer."""
+        """Whether the node had the plan at its last response."""
         self._declines = 0
         self._executions_to_skip = 0
 
     def may_try(self) -> bool:
-        """Whether the present statement is worth a call."""
+        """Whether this execution should try routing."""
         if self._executions_to_skip:
             self._executions_to_skip -= 1
             return False
         return True
 
     def succeeded(self) -> None:
-        """The node has run the plan."""
+        """Record that the node ran the plan."""
         self.is_known, self._declines, self._executions_to_skip = True, 0, 0
 
     def declined(self, reason: int = 0) -> None:
-        """It has not. The calls that were under way together count as one."""
+        """Record that the node declined. Calls that were in flight together count as one decline."""
         if reason == UNKNOWN_PLAN:
             self.is_known = False
         if not self._executions_to_skip:
@@ -69,16 +69,17 @@ class Backoff:
 
 
 class Signature:
-    """A plan's number, and the form of the parameters that it uses."""
+    """A plan's digest, and the codec for the parameters that it uses."""
 
     def __init__(self, fingerprint: Fingerprint) -> None:
         self.number: bytes = fingerprint.digest
         self._places: list[int] = sorted(fingerprint.parameters)
-        self._width = 1 + max([0, *[abs(place) for place in self._places]])  # gathered lists count from the end
+        # Lists passed as arrays are indexed from the end.
+        self._width = 1 + max([0, *[abs(place) for place in self._places]])
         self._codec = _codec_of([fingerprint.parameters[place] for place in self._places])
 
     def encode(self, params: Sequence[Any]) -> bytes | None:
-        """None: they are large, or a caller inside this process has given a value of another type."""
+        """Encode the parameters. Returns None if they are too large, or an in-process caller passed a wrong type."""
         try:
             data: bytes = self._codec.encode([params[place] for place in self._places])
         except struct.error, OverflowError:
@@ -86,7 +87,7 @@ class Signature:
         return data if len(data) <= REQUEST_BYTES_MAX else None
 
     def decode(self, data: bytes) -> list[Any]:
-        """The parameters in their places."""
+        """Decode the parameters into their original positions."""
         params: list[Any] = [None] * self._width
         values: Row = self._codec.decode(data)
         for number, place in enumerate(self._places):
@@ -95,14 +96,14 @@ class Signature:
 
 
 class Route:
-    """All sessions that share a plan share this."""
+    """The routing state of one plan, shared by all sessions that use the plan."""
 
     def __init__(self, executable: Executable, scope: tuple[object, ...]) -> None:
         self._executable = executable
         self._scope = scope
         self._types = [column.type for column in executable.plan.columns or ()]
         self.is_always_sent = all(_is_always_sent(element_of(oid) or oid) for oid in self._types)
-        """Whether no row of the result can fail on its way to a client of UTF-8."""
+        """Whether sending a result row to a UTF-8 client can never fail."""
         self._prefix: Function | None = None if executable.short_query is None else confinement_of(executable.plan.root)
         self._backoffs: dict[int, Backoff] = {}
         self._is_signed = False
@@ -111,22 +112,22 @@ class Route:
         self._packing: Packing | None = None
 
     def prefix(self, ctx: Parameters) -> bytes | None:
-        """The prefix of all keys that a short query reads, if one value of the shard key confines it."""
+        """Return the prefix of all keys that a short query reads, if it is confined to one shard key value."""
         try:
             found: bytes | None = None if self._prefix is None else self._prefix((), ctx)
-        except QueryError:  # the query itself may never come to that expression
+        except QueryError:  # the query itself might never evaluate that expression
             return None
         return found
 
     def backoff_at(self, node: int) -> Backoff:
-        """How the plan has fared at a node."""
+        """Return the plan's backoff for a node."""
         found = self._backoffs.get(node)
         if found is None:
             found = self._backoffs[node] = Backoff()
         return found
 
     def signature(self) -> Signature | None:
-        """None: the plan cannot travel. A process that is alone never asks."""
+        """Return the signature, or None if the plan cannot be routed. Computed lazily: a single process needs none."""
         if not self._is_signed:
             self._signature, self._is_signed = self._make_signature(), True
         return self._signature
@@ -136,13 +137,13 @@ class Route:
         root = plan.root
         meaning: object = plan.query
         if isinstance(root, (nodes.Update, nodes.Delete)) and isinstance(change, ChangeByKey):
-            access = change.access.access  # the sender makes the key, so the leader has to check the other conditions
+            access = change.access.access  # the sender computes the key, and the leader checks the other conditions
             meaning = (root.statement, access.equal, access.shard)
         found = None if meaning is None else fingerprint_of((self._scope, meaning))
         try:
             self._result_codec()
             return None if found is None else Signature(found)
-        except QueryError:  # a type has no stored form
+        except QueryError:  # one of the types has no storage format
             return None
 
     def _result_codec(self) -> RowCodec:
@@ -151,11 +152,11 @@ class Route:
         return self._results
 
     def encode_returned(self, row: Row) -> bytes:
-        """The row of RETURNING, if the plan has that. Raises DeclinedError for a large one."""
+        """Encode the RETURNING row, if the plan has one. Raises DeclinedError if it is too large."""
         return self.encode_rows([row], RETURNING_BYTES_MAX)[0] if self._types else b""
 
     def encode_rows(self, rows: list[Row], bytes_max: int) -> list[bytes]:
-        """Rows of the result. Raises DeclinedError for large ones."""
+        """Encode result rows. Raises DeclinedError if they exceed `bytes_max`."""
         encode = self._result_codec().encode
         encoded: list[bytes] = []
         for row in unpacked(rows):
@@ -166,7 +167,7 @@ class Route:
         return encoded
 
     def decode_rows(self, encoded: Sequence[bytes]) -> list[Row]:
-        """Rows of several columns stay packed, so that the server sends them without making their values."""
+        """Decode result rows. Multi-column rows stay packed, so that the server can send them without decoding them."""
         codec, width = self._result_codec(), len(self._types)
         if width < 2:
             return [codec.decode(row) for row in encoded]

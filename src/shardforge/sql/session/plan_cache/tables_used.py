@@ -1,7 +1,9 @@
-"""Which tables a statement uses, and the lock that keeps DDL away from each while its transaction lasts.
+"""Computes the tables that a statement uses, and the lock on each that blocks DDL until its transaction ends.
 
-Views are locked like tables. Besides the tables named: those that a foreign key leads to, for what is changed may be
-checked or cascaded there. A table whose keys are being checked has one more lock to wait at (`library_checks`).
+Views are locked like tables. Tables reachable through foreign keys are locked too, because a write may be checked
+against them or cascade to them. A table whose ICU keys are being checked has an additional lock to wait on
+(`library_checks`).
+
 Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_triggers.c (locks of the checks).
 """
 
@@ -39,10 +41,12 @@ class TableUse(NamedTuple):
 def tables_used(
     parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequence[Need], changed: Mapping[int, Kept]
 ) -> tuple[TableUse, ...]:
-    """Every table that running the statement may touch, each with its strongest mode, in order of oid.
+    """Return every table that the statement may access, each with its strongest lock mode, in oid order.
 
-    `parts` are all nodes of the bound statement. `changed` has the partitions that it needs, unless it needs all.
-    Raises: 55000 for a temporary table with former results.
+    `parts` are all nodes of the bound statement. `changed` lists the partitions that it writes, unless it may write all
+    of them.
+
+    Raises: 55000 for a temporary table that stores stale function results.
     """
     uses: list[tuple[Table | View, TableLockMode]] = []
     opened: list[Table | View] = []
@@ -56,25 +60,25 @@ def tables_used(
             opened.append(part.table)
             kept = changed.get(part.table.id)
             uses += _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
-    for need in needs:  # only the rights still name a view or a partitioned table whose parts have taken its place
+    for need in needs:  # views and partitioned tables have been expanded, and appear only in the privileges
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
             opened.append(named)
             uses.append((named, TableLockMode.ACCESS_SHARE))
     temporary = {one.id: one for one in opened if one.temporary_session and isinstance(one, Table)}
     for table in temporary.values():
-        for member in with_partitions(catalog, table):  # a stale key may have pruned the partition that has a row
+        for member in with_partitions(catalog, table):  # a stale key may have pruned a partition that has rows
             refuse_stale_rows(catalog, member)
     return strongest(uses)
 
 
 def used_by_partition(partition: Table, catalog: CatalogSnapshot, *, updates: bool) -> tuple[TableUse, ...]:
-    """What an INSERT has to lock for one more partition. `updates` says that it has ON CONFLICT DO UPDATE."""
+    """Return the locks that an INSERT needs for one more partition. `updates` means ON CONFLICT DO UPDATE."""
     return strongest(_related(partition, catalog, {}, loses_keys=updates))
 
 
 def strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
-    """Give each table its strongest mode, in order of oid."""
+    """Merge the uses of each table into its strongest mode, in oid order."""
     found: dict[int, TableUse] = {}
     for table, mode in uses:
         known = found.get(table.id)
@@ -86,7 +90,7 @@ def strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[Table
 
 
 def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
-    """Whether it scans a table, or is a query with a stable function of a user, which reads at its snapshot."""
+    """Whether it reads at its snapshot: it scans a table, or is a query that calls a stable user function."""
     is_query = isinstance(bound, tree.Query)
     return any(
         isinstance(part, tree.Scan)
@@ -98,11 +102,11 @@ def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
 def _related(
     table: Table, catalog: CatalogSnapshot, kept: Kept | None, *, loses_keys: bool
 ) -> list[tuple[Table | View, TableLockMode]]:
-    """The tables that a change may write, and in ROW SHARE mode those that only the checks of foreign keys read.
+    """Return the tables that a write may modify, plus, in ROW SHARE mode, those that only foreign key checks read.
 
-    Where the descendants of a table are changed with it, it is a `whole_table`.
-    The statement itself reaches only the `kept` partitions. The action of a foreign key may reach any.
-    Only a statement that `loses_keys` has such actions.
+    If the table's descendants are modified with it, `table` is a `whole_table`. The statement itself reaches only the
+    `kept` partitions, but a foreign key action can reach any. Only a statement that can remove keys (`loses_keys`)
+    triggers such actions.
     """
     waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
     written: dict[int, Table] = {}
@@ -123,9 +127,9 @@ def _related(
 
 
 def _referring(changed: Sequence[Table], catalog: CatalogSnapshot) -> list[tuple[Table, bool]]:
-    """The tables that may refer to lost keys, however far away, each with whether an action writes to it.
+    """Return the tables that may transitively reference removed keys, each with whether an action writes to it.
 
-    A foreign key to a partitioned table refers to the rows of its partitions too.
+    A foreign key to a partitioned table also references the rows of its partitions.
     """
     found: list[tuple[Table, bool]] = []
     waiting = list(changed)

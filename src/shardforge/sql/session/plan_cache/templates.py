@@ -1,6 +1,8 @@
-"""Plans of statement templates, and how a statement's own literals become their parameters.
+"""Caches plans by statement template, and converts a statement's literals into the parameters of such a plan.
 
-template -> Form -> (values of the literals that stay in the text) -> TemplatePlan, run with the other values
+A template is a statement's text with its literals removed. It maps to a `Form`, which records the literals that cannot
+be parameterized. The values of those literals select a `TemplatePlan`, which runs with the remaining values as its
+parameters.
 """
 
 from __future__ import annotations
@@ -19,30 +21,30 @@ from shardforge.sql.types.registry import input_function
 from shardforge.sql.types.values import Array
 
 LIMIT_MIN: Final = 2
-"""A smaller LIMIT stays in the plan, because the planner has rules for single rows."""
+"""A LIMIT below this is not parameterized, because the planner has special rules for single rows."""
 _SIZE_FACTOR: Final = 4
-"""A plan suits a LIMIT or a list that is larger or smaller than the one it was made for by up to this factor."""
+"""A plan is reused for a LIMIT or list length within this factor of the one that it was built for."""
 _VARIANTS_MAX: Final = 64
-"""Plans kept of one template."""
+"""Maximum number of plans cached per template."""
 
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """How a literal's value becomes its parameter's: `type` 0: it is a number already."""
+    """Converts a literal to the value of its parameter. A `type` of 0 means that it is already a number."""
 
     index: int
     type: int
     negative: bool
 
     def apply(self, value: Any, settings: Any) -> Any:
-        """The parameter's value. Raises DatabaseError when the text is none of the type."""
+        """Return the parameter's value. Raises DatabaseError if the text is not valid for the type."""
         if self.type == 0:
             return -value
         text = f"-{value}" if self.negative else value
         return input_function(self.type, settings)(text)
 
     def apply_to_all(self, texts: Any, settings: Any) -> list[Any] | None:
-        """The values of a list's literals, which have no signs; None if one is no constant. Raises as `apply` does."""
+        """Convert a list of unsigned literals, or return None if one depends on the time. Raises as `apply` does."""
         if any(depends_on_now(self.type, text) for text in texts):
             return None
         read = input_function(self.type, settings)
@@ -51,15 +53,15 @@ class Conversion:
 
 @dataclass(frozen=True, slots=True)
 class TemplatePlan:
-    """A statement of a template, planned with parameters."""
+    """One statement of a template, planned with its literals as parameters."""
 
     prepared: Prepared
     conversions: tuple[Conversion, ...]
     derived: tuple[Function, ...] = ()
-    """Further parameters, made from those of the literals."""
+    """Additional parameters that are computed from those of the literals."""
 
     def with_values(self, text: str, types: tuple[int, ...], lifted: Lifted, settings: Any) -> Prepared | None:
-        """Another statement of the template; None when its literals have to be bound to be judged."""
+        """Instantiate the plan for another statement. Returns None if its literals must be checked by the binder."""
         statement = Statement(self.prepared.node, text)
         if lifted.types is not None:
             return self._with_parameters(statement, types, lifted)
@@ -103,15 +105,15 @@ class TemplatePlan:
 
 @dataclass(slots=True)
 class Form:
-    """The plans of a template: the literals that stay in the text (None: all), and plans by their values."""
+    """The plans of one template, by the values of the literals that are not parameterized (`kept`, None for all)."""
 
     kept: tuple[int, ...] | None
     dependencies: Dependencies
-    """While these hold, the same literals have to stay."""
+    """While these are valid, the set of unparameterized literals stays the same."""
     limits: tuple[int, ...] = ()
-    """The literals that are counts of LIMIT."""
+    """The indexes of the literals that are LIMIT counts."""
     plans: dict[tuple[Value, ...], list[tuple[list[int], TemplatePlan]]] = field(default_factory=dict)
-    """Each comes with the counts of LIMIT and the lengths of the lists that it was made for."""
+    """Each plan is stored with the LIMIT counts and list lengths that it was built for."""
 
     def _key(self, values: tuple[Value, ...]) -> tuple[Value, ...]:
         if not self.kept and not self.limits:
@@ -125,24 +127,24 @@ class Form:
         return counts + [max(len(members), 2) for _, members in lifted.lists]
 
     def plan_for(self, lifted: Lifted) -> TemplatePlan | None:
-        """The plan that these values need. It may be outdated."""
+        """Return the cached plan for these values, if any. It may be stale."""
         for sizes, plan in self.plans.get(self._key(lifted.values), []):
             if not sizes or _are_near(sizes, self._sizes(lifted)):
                 return plan
         return None
 
     def add(self, lifted: Lifted, plan: TemplatePlan) -> None:
-        """Keep the plan that was made for these values, in the place of any that was meant for them."""
+        """Cache the plan that was built for these values, replacing any that matched them."""
         self._put(self._key(lifted.values), self._sizes(lifted), plan)
 
     def with_only(self, lifted: Lifted, plan: TemplatePlan) -> Form:
-        """A form that has one plan of this one."""
+        """Return a copy of this form that contains only one plan."""
         made = Form(self.kept, plan.prepared.dependencies, self.limits)
         made.add(lifted, plan)
         return made
 
     def add_copy(self, model: Form, copy: Prepared, oids: dict[int, int]) -> TemplatePlan:
-        """Keep a copy of the only plan of another form. It suits the same values, and has other `oids`."""
+        """Cache a copy of another form's only plan. It serves the same values, with its types remapped by `oids`."""
         key = next(iter(model.plans))
         sizes, known = model.plans[key][0]
         conversions = [Conversion(one.index, oids.get(one.type, one.type), one.negative) for one in known.conversions]
@@ -162,7 +164,7 @@ def _are_near(sizes: list[int], others: list[int]) -> bool:
 
 
 class _Given:
-    """The context in which conversions of parameters are evaluated."""
+    """The minimal context in which derived parameters are evaluated."""
 
     __slots__ = ("params",)
 

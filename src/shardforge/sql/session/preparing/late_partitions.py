@@ -1,7 +1,7 @@
-"""Plans and locks a partition when an INSERT or COPY has the first row for it.
+"""Plans and locks a partition when an INSERT or COPY routes its first row there.
 
-Its lock comes after the statement's snapshot. That does no harm, because the statement reads nothing of that table at
-this snapshot (`execute/partition_choice.py`), and rows are always written by the newest definitions.
+The lock is acquired after the statement's snapshot was taken. That is safe, because the statement reads nothing from
+that table at its snapshot (`execute/partition_choice.py`), and rows are always written using the latest definitions.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ class _Plan(NamedTuple):
 
 
 async def reach(session: SessionState, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
-    """Lock a partition, and return its plan. That is the `known` one if it still holds.
+    """Lock a partition and return its plan, which is `known` if that is still valid.
 
-    `updates` says that the statement has ON CONFLICT DO UPDATE. Raises: 40001.
+    `updates` means that the statement has ON CONFLICT DO UPDATE. Raises: 40001.
     """
     store = session.instance.catalog
     plan = known if isinstance(known, _Plan) and session.holds(known.dependencies) else None
@@ -45,7 +45,7 @@ async def reach(session: SessionState, oid: int, known: PlannedPartition | None,
             break
         plan = None
     if not session.has_same_catalog():
-        session.statement_context()  # its constraints may call a function that is new
+        session.statement_context()  # its constraints may call a newly created function
     transaction = session.transaction()
     if transaction.isolation is not Isolation.READ_COMMITTED and 0 < transaction.snapshot < store.changed:
         older = older_snapshot.without_newer_indexes(session, plan.locks, transaction.snapshot)
@@ -58,6 +58,6 @@ def _plan(session: SessionState, catalog: CatalogSnapshot, oid: int, *, updates:
     recording = RecordingCatalog(catalog, session.names().scope)
     partition = recording.table_by_id(oid)
     if partition is None or partition.bound is None or has_own_actions(partition):
-        raise serialization_failure(cause="change of a definition")  # the statement's operators do not expect these
+        raise serialization_failure(cause="change of a definition")  # the running plan cannot handle these
     change = ChangePlanner(recording, replica=session.settings.replica).of_partition(partition, updates=updates)
     return _Plan(change, recording.dependencies, used_by_partition(partition, recording, updates=updates))

@@ -1,4 +1,4 @@
-"""Makes one array parameter of each list that `parse.list_lengths` has shortened, so that any length fits the plan."""
+"""Turns each list that `parse.list_lengths` has shortened into an array parameter, so one plan serves any length."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.types import oids
 
 _WIDENINGS: Final = {("int4", oids.INT2), ("int8", oids.INT2), ("int8", oids.INT4)}
-"""Casts that leave each value as it is, by their function and the type of its argument."""
+"""Casts that do not change the value, as (function name, argument type)."""
 
 
 def with_arrays(bound: Any, lifted: Lifted, catalog: CatalogSnapshot) -> Any:
-    """Return the tree with one array parameter in place of each list, or None if a list must stay as it is."""
+    """Return the tree with each list replaced by one array parameter, or None if some list cannot be replaced."""
     if not lifted.lists:
         return bound
     parts = list(walk.nodes(bound))
@@ -41,7 +41,7 @@ def with_arrays(bound: Any, lifted: Lifted, catalog: CatalogSnapshot) -> Any:
 
 
 def _parameter_in(element: tree.Expression) -> int:
-    """Return the index of the parameter whose unchanged value the element has, or -1 if there is none."""
+    """Return the index of the parameter that the element passes through unchanged, or -1 if there is none."""
     match element:
         case tree.Param(index=index):
             return index
@@ -53,7 +53,7 @@ def _parameter_in(element: tree.Expression) -> int:
 
 
 def _may_match_index(left: tree.Expression, parts: Sequence[Any], catalog: CatalogSnapshot) -> bool:
-    """Whether the single values of a list over `left` could be needed to find a partial or computed index."""
+    """Whether the individual values of a list on `left` could be needed to match a partial or expression index."""
     scans = [part for part in parts if isinstance(part, tree.Scan)]
     named: set[tree.ColumnId] = set()
     for scan in scans:
@@ -64,11 +64,11 @@ def _may_match_index(left: tree.Expression, parts: Sequence[Any], catalog: Catal
             named |= walk.references([key for key in keys if walk.has(key, tree.ScalarArrayOp)])
     columns = walk.references(left)
     is_stored = columns <= {column for scan in scans for column, _ in scan.columns}
-    return bool(named & columns if is_stored else named)  # a column of a view or subquery may stand for any
+    return bool(named & columns if is_stored else named)  # a view or subquery column could be any column
 
 
 def counted_from_end(bound: Any, count: int) -> Any:
-    """Renumber a tree's `count` parameters from the end, because `Prepared.arguments` puts others before them."""
+    """Renumber a tree's `count` parameters from the end, because `Prepared.arguments` puts other values first."""
     found = (part for part in walk.nodes(bound) if isinstance(part, tree.Param))
     moved = {id(part): tree.Param(part.index - count, part.type, part.typmod, part.expected) for part in found}
     return walk.replaced(bound, moved)

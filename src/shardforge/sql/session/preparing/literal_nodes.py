@@ -1,8 +1,8 @@
-"""Finds the literals of a text in its parse tree, and replaces them with parameters.
+"""Finds a statement's literals in its parse tree, and replaces them with parameters.
 
-A literal is replaced only where the tree has a constant of its value at its place, and never where the grammar or the
-binder takes a constant for something else than a value: ordinals, type modifiers, the fields of an interval, and
-the predicate by which ON CONFLICT finds an index.
+A literal is replaced only if the tree has a constant with the same value at the same position. It is never replaced
+where the grammar or the binder treats a constant as something other than a value: ordinals, type modifiers, the fields
+of an interval, and the predicate that ON CONFLICT uses to infer an index.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from shardforge.sql.session.plan_cache.templates import LIMIT_MIN
 _VERBATIM = frozenset({"typeName", "infer", "colDeflist", "coldeflist"})
 """Fields under which no literal becomes a parameter."""
 _ORDINALS = frozenset({"groupClause", "distinctClause", "content"})
-"""Lists in which a bare constant is the number of a column (`content`: of a grouping set)."""
+"""Lists in which a bare constant is a column number. `content` is the list of a grouping set."""
 
 
 class LiteralNodes:
@@ -26,7 +26,7 @@ class LiteralNodes:
     def __init__(self, places: Sequence[Literal], values: Sequence[Value]) -> None:
         self._values = values
         self.limits: set[int] = set()
-        """The literals that `lift` has found to be the count of a LIMIT."""
+        """The literals that `lift` has found to be LIMIT counts."""
         self._sites: dict[int, tuple[int, bool]] = {}
         for index, place in enumerate(places):
             self._sites[place.location] = (index, False)
@@ -36,7 +36,7 @@ class LiteralNodes:
     def lift(self, node: Node, kept: set[int]) -> tuple[Node, dict[int, bool]]:
         """Return the tree with a parameter for each literal that is not in `kept`.
 
-        The second result tells, for each literal replaced, whether the grammar made a minus sign part of it.
+        The second result maps each replaced literal to whether the parser folded a minus sign into it.
         """
         found: dict[int, bool] = {}
         lifted: Node = self._inside(node, kept, found)
@@ -85,7 +85,7 @@ class LiteralNodes:
         return {"ParamRef": {"number": index + 1, "location": location}}
 
     def _agrees(self, constant: Node, index: int, negative: bool) -> bool:
-        """Whether a constant of the tree has the value of the literal at its place."""
+        """Whether a constant in the tree has the same value as the literal at its position."""
         value = self._values[index]
         if isinstance(value, int):
             value = -value if negative else value

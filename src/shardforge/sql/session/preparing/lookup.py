@@ -1,4 +1,4 @@
-"""Makes the keys of a statement in the plan cache, and searches for its plan. Storing uses the same keys."""
+"""Computes a statement's plan cache keys, and looks up its plan. Plans are stored under the same keys."""
 
 from __future__ import annotations
 
@@ -19,38 +19,38 @@ from shardforge.sql.session.settings.names import Names
 from shardforge.sql.session.state import SessionState
 
 _CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
-"""Drivers give each cursor a new name."""
+"""Matches the cursor name in DECLARE. It is left out of keys, because drivers give each cursor a new name."""
 _COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
-"""The kinds of commands that are cached. Drivers and pools send them often, and nothing in them is bound."""
+"""The command kinds that are cached. Drivers and pools send them often, and they need no binding."""
 
 
 class Request:
-    """A statement whose plan is wanted."""
+    """A statement to look up in the plan cache."""
 
     def __init__(self, text: str, types: tuple[int, ...], part: str = "", *, lifts: bool = True) -> None:
         self.text = text
         self.types = types
-        """The types of its parameters, as the client has declared them."""
+        """The parameter types that the client declared."""
         self.part = part
-        """Which part of the text is wanted, such as the query of DECLARE. It is empty for the whole statement."""
+        """The part of the text to plan, such as the query of DECLARE. Empty for the whole statement."""
         self.lifts = lifts and not types
         """Whether its literals may become parameters."""
         self.gathers = lifts and not part
-        """Whether its lists may become arrays. A part's may not, since its tree cannot be made from another text."""
+        """Whether its lists may become arrays. Not for a part, whose tree cannot be rebuilt from different text."""
         self._is_read = False
         self._found: tuple[str, tuple[Value, ...]] | None = None
 
     def _significant(self) -> str:
-        """Return the text as keys have it: trimmed, and for a part without the name of its cursor."""
+        """Return the text as it appears in keys: trimmed, and for a part, without the cursor name."""
         text = trimmed(self.text)
         return _CURSOR_NAME.sub("DECLARE", text) if self.part else text
 
     def text_key(self, scope: object) -> tuple[object, ...]:
-        """Return the key of a plan that has the statement's own literals."""
+        """Return the key for a plan that contains the statement's own literals."""
         return self._significant(), self.types, self.part, scope
 
     def lifted(self, session: SessionState, scope: object) -> Lifted | None:
-        """Return the statement's template and values, or None if it cannot share a plan with other values."""
+        """Return the statement's template and values, or None if it cannot share a plan across values."""
         text = self._significant()
         if self.gathers and "$1" in text:
             listed = gathered_parameters(text, self.types)
@@ -65,7 +65,7 @@ class Request:
         return lifted
 
     def with_padded_lists(self) -> Lifted | None:
-        """Return the template and values for a plan that needs the single literals of its lists."""
+        """Return the template and values for a plan that needs each list element as a separate literal."""
         found = self._literals(self._significant())
         if found is None or len(found[1]) > LITERALS_MAX:
             return None
@@ -73,7 +73,7 @@ class Request:
         return Lifted(template, values)
 
     def _literals(self, text: str) -> tuple[str, tuple[Value, ...]] | None:
-        """Return the template and values with all members of its lists. A miss asks thrice, and reads the text once."""
+        """Return the template and values, with all list elements. Cached, because a miss needs them three times."""
         if not self._is_read:
             found = lift(text)
             self._found = with_usual_counts(found[0], found[1]) if found is not None and self.gathers else found
@@ -81,7 +81,7 @@ class Request:
         return self._found
 
     def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
-        """Whether an earlier statement has shown that this template can have no shared plan."""
+        """Whether an earlier statement has shown that this template cannot have a shared plan."""
         form = session.instance.plans.forms.get(self.template_key(lifted, scope))
         return form is not None and form.kept is None and session.holds(form.dependencies)
 
@@ -91,7 +91,7 @@ class Request:
 
 
 def find(session: SessionState, request: Request) -> Prepared | None:
-    """Return the statement with a plan from the cache, or None if no plan there suits the session's catalog."""
+    """Return the statement with a cached plan, or None if no cached plan is valid in the session's catalog."""
     found = _find(session, request) if len(request.text) <= SHARED_TEXT_MAX else None
     if found is not None:
         session.instance.telemetry.plan_cache_hits_total += 1
@@ -118,7 +118,7 @@ def _find_copy(session: SessionState, request: Request, names: Names) -> Prepare
         plan = tenant_plans.find_for_template(session, partial(request.template_key, lifted), lifted)
         if plan is not None:
             return plan.with_values(text, request.types, lifted, session.settings)
-        # Only the model's tenant knows whether these lists could become arrays.
+        # Whether these lists could become arrays is recorded only for the model's tenant, so try both.
         lifted = request.with_padded_lists() if lifted.lists and lifted.types is None else None
     known = tenant_plans.find_for_text(session, request.text_key)
     return None if known is None else known.for_statement(Statement(known.node, text), None)
@@ -129,12 +129,12 @@ def _find_command(session: SessionState, request: Request) -> Prepared | None:
     if command is None and not request.types:
         command = named_commands.find(session, request.text)
         if command is not None:
-            keep_command(session, request, command)  # some drivers do use a name again
+            keep_command(session, request, command)  # some drivers do reuse names
     return command
 
 
 def keep_command(session: SessionState, request: Request, prepared: Prepared) -> None:
-    """Keep a short statement without a plan under its text, unless its meaning depends on the session."""
+    """Cache a short command under its text, unless its meaning depends on the session."""
     if prepared.kind in _COMMANDS:
         session.instance.plans.commands.put((request.text, request.types, session.database), prepared)
 
@@ -143,10 +143,10 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
     cache, text = session.instance.plans, request.text
     known = cache.plans.get(request.text_key(scope))
     if known is not None and session.is_fresh(known):
-        # Comments often name the request that a statement serves, and monitoring must not show another one's.
+        # Comments often identify the application's request, so monitoring must not show another statement's text.
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
     if request.lifts and len(text) > LONG_TEXT:
-        takes_long()  # to try first and then start again would read the text twice
+        takes_long()  # a declined attempt followed by a retry would scan the text twice
     if request.lifts and is_long_change(text):
         short = marked(text)
         if short is not None and short.has_values:

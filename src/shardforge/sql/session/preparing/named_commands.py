@@ -1,8 +1,8 @@
-"""Commands that end with the name of a savepoint or a cursor share one parse tree, whatever the name is.
+"""Shares one parse tree among commands that differ only in a trailing savepoint or cursor name.
 
     RELEASE SAVEPOINT "s14_x7"  ->  RELEASE SAVEPOINT ...,  s14_x7
 
-Django and asyncpg never use such a name twice, so the text alone would never be found in the cache.
+Django and asyncpg never reuse such a name, so a lookup by the full text would always miss.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ _NAMED: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
-"""A name without quotes must have a digit, because no keyword has one. A longer name would be cut, with a notice."""
+"""An unquoted name must contain a digit, which rules out keywords. A longer name would be truncated with a notice."""
 _NAME_FIELDS: Final = {"TransactionStmt": "savepoint_name", "ClosePortalStmt": "portalname", "FetchStmt": "portalname"}
 
 
 def keep(session: SessionState, text: str, prepared: Prepared) -> None:
-    """If a command has one of these forms, keep it for those with other names."""
+    """If the command has one of these forms, cache it for use with other names."""
     found = _NAMED.fullmatch(text)
     if found is not None:
         session.instance.plans.commands.put((found[1], session.database), prepared)
 
 
 def find(session: SessionState, text: str) -> Prepared | None:
-    """Return the command of this text, if one that differs only in its name was kept."""
+    """Return the command for this text, if one that differs only in its name is cached."""
     found = _NAMED.fullmatch(text)
     if found is None:
         return None

@@ -1,15 +1,15 @@
-"""Makes one plan for all statements that differ only in their literals.
+"""Builds one plan for all statements that differ only in their literals.
 
-A statement's template leads to a `Form`, which says which literals must stay in the text: ordinals, type modifiers and
-the names of sequences, for example. Their values select a `TemplatePlan`, which runs with the other values.
+A statement's template (its text without the literals) maps to a `Form`, which records the literals that cannot become
+parameters: ordinals, type modifiers and sequence names, for example. Their values select a `TemplatePlan`, which runs
+with the other values as parameters.
 
-The first statement of a template is bound twice: as it is, and with its literals as parameters. These have the types
-that PostgreSQL gives the literals, so a string has none yet. The second tree is planned and kept only if putting the
-values into it gives the first.
+The first statement of a template is bound twice: once as written, and once with its literals as parameters. The
+parameters get the types that PostgreSQL gives the literals, so a string starts out untyped. The second tree is planned
+and cached only if substituting the values into it reproduces the first.
 
-The binder never sees a parameter's value. So what the comparison proves for one value holds for every value that the
-type's input function accepts. With any other value the statement is prepared from its own text, which reports the
-error.
+The binder never sees a parameter's value, so what the comparison proves for one value holds for every value that the
+type's input function accepts. A statement with any other value is prepared from its own text, which reports the error.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ _TYPES: Final[Mapping[str, int | None]] = {
     STRING: None,
 }
 _ROUNDS_MAX: Final = 5
-"""How often a statement is bound at most, to find out which literals have to stay in the text."""
+"""Maximum number of binding rounds for finding out which literals cannot become parameters."""
 
 
 def prepare(
     session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
-    """Plan and cache a statement with parameters for its literals. Return None if they must stay in its text."""
+    """Plan and cache a statement with its literals as parameters. Returns None if they cannot be parameterized."""
     scope = catalog.dependencies.scope
     lifted = request.lifted(session, scope)
     if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
@@ -64,7 +64,8 @@ def prepare(
     if statement.marked is not None and not lifted.lists:  # its tree has no nodes for the literals of a long list
         return None
     plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
-    if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:  # padded
+    # Padded lists.
+    if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:
         plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
     if plan is None or lifted is None:
         return None
@@ -78,7 +79,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
     if form is not None and form.kept is None and session.holds(form.dependencies):
         return None
     if form is None and len(lifted.values) > LITERALS_MAX:
-        # Binding it twice takes long, and a batch with NULLs or booleans among its values seldom comes again.
+        # Binding it twice is slow, and a batch with NULLs or booleans among its values rarely repeats its template.
         forms.put(key, Form((), dependencies))
         return None
     plan = None if form is None else form.plan_for(lifted)
@@ -92,7 +93,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
         else:
             found = attempt.plan()
     except QueryError, RecursionError, _DependsOnNowError:
-        return None  # other values may succeed, and only the statement's own text gives an error its position
+        return None  # other values may succeed, and only the original text gives the right error position
     if found is None:
         forms.put(key, Form(None, dependencies))
         return None
@@ -132,12 +133,12 @@ class Parameterization:
         )
 
     def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[Form, TemplatePlan] | None:
-        """Do as `plan` does for a statement that already has parameters of these types. All its literals stay."""
+        """Like `plan`, for a statement that already has parameters of these types. No literal is parameterized."""
         if any(oid in DOMAIN_OIDS for oid in types):
             return None
         environment = self._environment([None if oid in UNKNOWN_TYPES else oid for oid in types], None)
         bound = with_arrays(bind_statement(self.statement.node, environment), self.lifted, environment.catalog)
-        # ON CONFLICT keeps parameters where no walk finds them.
+        # ON CONFLICT stores parameters where tree walks do not find them.
         if bound is None or environment.parameter_domains or walk.has(bound, tree.Insert):
             return None
         prepared = planned(self.statement, counted_from_end(bound, len(types)), environment, self.settings)
@@ -146,9 +147,9 @@ class Parameterization:
         return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
 
     def plan(self) -> tuple[Form, TemplatePlan] | None:
-        """Return a form that says which literals stay, and a plan for any values of the others.
+        """Return a form that records the unparameterized literals, and a plan for any values of the others.
 
-        Return None if no plan can be shared. Raises the errors of binding.
+        Returns None if no plan can be shared. Raises binding errors.
         """
         exact: tree.BoundStatement | None = None
         nodes = LiteralNodes(literals(self.statement.text), self.values)
@@ -245,4 +246,4 @@ _MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)
 
 
 class _DependsOnNowError(Exception):
-    """A literal such as 'today' is not a constant, although other values at the same place are."""
+    """Raised for a literal such as 'today', which is not constant although other values in its position are."""

@@ -1,7 +1,8 @@
-"""Gives a statement about partitioned tables the plan for the partitions that its values need.
+"""Plans a statement on partitioned tables for the partitions that its values select.
 
-The cache keeps such a statement as an `Outline`, which names no partition. Each execution chooses its partitions, and
-finds or makes the plan that has only those. That plan is then locked and admitted as any other is.
+The plan cache stores such a statement as an `Outline`, which refers to no partition. Each execution prunes the
+partitions, and then finds or builds a plan that covers only the remaining ones. That plan goes through locking and
+admission like any other.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.state import SessionState
 
 COMBINATIONS_MAX: Final = 32
-"""A statement that has needed this many combinations of partitions is likely to need ever new ones."""
+"""A statement that has needed this many combinations of partitions will probably keep needing new ones."""
 PLANNING_FACTOR: Final = 32
-"""Planning one partition takes about as long as locking and passing over this many in a plan that has them all."""
+"""Planning one partition costs about as much as locking and skipping this many in a plan for all partitions."""
 
 
 def known_plan(session: SessionState, prepared: Prepared, values: Sequence[Any]) -> Prepared | None:
-    """The statement with the plan for these values, if the cache has it. The caller still has to admit it."""
+    """Return the statement with the cached plan for these values, if any. The caller must still admit it."""
     outline = prepared.outline
-    assert outline is not None, "asked of outlines"
+    assert outline is not None, "called only for outlines"
     if not session.is_fresh(prepared):
         return None
     found, _ = _find(session, outline, session.catalog, values)
@@ -43,9 +44,9 @@ def known_plan(session: SessionState, prepared: Prepared, values: Sequence[Any])
 def with_partitions(
     session: SessionState, prepared: Prepared, values: Sequence[Any] | None, catalog: CatalogSnapshot | None = None
 ) -> Prepared:
-    """The statement with a plan that can run with these values, or with any if they are None.
+    """Return the statement with a plan for these values, or for any values if `values` is None.
 
-    `catalog` is the one that the statement was prepared with, if that is not the session's own.
+    `catalog` is the catalog that the statement was prepared with, if that is not the session's own.
     """
     while prepared.outline is not None and catalog is None and not session.is_fresh(prepared):
         prepared = session.refreshed(prepared)
@@ -55,7 +56,7 @@ def with_partitions(
         return prepared
     if catalog is not None:
         return prepared.with_plan(_plan(session, prepared, catalog, _choose(session, outline, catalog, values)), values)
-    catalog = session.catalog  # the outline holds in this one, whatever DDL comes while the plan is made
+    catalog = session.catalog  # the outline is valid in this snapshot, even if DDL commits during planning
     found, chosen = _find(session, outline, catalog, values)
     if found is None:
         found = _plan(session, prepared, catalog, chosen)
@@ -72,7 +73,7 @@ def _choose(session: SessionState, outline: Outline, catalog: CatalogSnapshot, v
 def _find(
     session: SessionState, outline: Outline, catalog: CatalogSnapshot, values: Sequence[Any] | None
 ) -> tuple[PartitionPlan | None, Chosen | None]:
-    """The plan if the cache has it, and the partitions that it should have. None stands for all of them."""
+    """Return the cached plan, if any, and the partitions that it should cover, where None means all."""
     chosen = _choose(session, outline, catalog, values)
     wanted = None if outline.combinations >= COMBINATIONS_MAX and _is_large_share(catalog, chosen) else chosen
     found = session.instance.plans.partitions.get(outline, _key(wanted))
@@ -88,7 +89,7 @@ def _is_combination(chosen: Chosen | None) -> bool:
 
 
 def _is_large_share(catalog: CatalogSnapshot, chosen: Chosen) -> bool:
-    """Whether it is cheaper to run the plan of all partitions than to make one for the chosen ones."""
+    """Whether running the plan for all partitions is cheaper than building one for the chosen partitions."""
     if not _is_combination(chosen):
         return False
     shares: dict[int, float] = {}
@@ -105,7 +106,7 @@ def _key(chosen: Chosen | None) -> object:
 
 
 def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, chosen: Chosen | None) -> PartitionPlan:
-    assert prepared.outline is not None, "asked of outlines"
+    assert prepared.outline is not None, "called only for outlines"
     takes_long()
     settings, scope, clock = session.settings, prepared.dependencies.scope, session.instance.clock
     began_ns = clock.monotonic_ns()

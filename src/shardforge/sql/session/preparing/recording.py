@@ -1,7 +1,8 @@
-"""A snapshot of the catalog that notes what is read of it.
+"""A catalog snapshot that records every lookup, to collect a plan's dependencies.
 
-It notes the reads of the snapshot's dictionaries, which all methods go through. So a new method of the catalog, or a
-new lookup in the binder, is covered too. A name that was not found is noted, because a later object could take it.
+It records reads of the snapshot's underlying dictionaries, which all methods go through, so new catalog methods and new
+lookups in the binder are covered automatically. Failed lookups are recorded too, because an object with that name could
+be created later.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from shardforge.sql.session.plan_cache.dependencies import MAP_OF, SETS_OF_MAPS,
 
 
 class _RecordingMap(Mapping[Any, Any]):
-    """One dictionary of the snapshot. It notes each key that is read, or that the whole was listed."""
+    """Wraps one dictionary of the snapshot, and records each key that is read, or that all keys were listed."""
 
     __slots__ = ("_dependencies", "_map", "_name")
 
@@ -54,7 +55,7 @@ class _RecordingMap(Mapping[Any, Any]):
 
 
 class RecordingCatalog(CatalogSnapshot):
-    """Answers as its snapshot does, and collects the `dependencies` of one plan."""
+    """Behaves like the snapshot that it wraps, and collects the `dependencies` of one plan."""
 
     __slots__ = ("_snapshot", "dependencies")
 
@@ -68,33 +69,33 @@ class RecordingCatalog(CatalogSnapshot):
             for slot in kind.__slots__:
                 setattr(recording, slot, _RecordingMap(snapshot, f"{name}.{slot}", found))
             setattr(self, name, recording)
-        self._parts = None  # they are derived from the maps, and would hide that they are read
+        self._parts = None  # a cache derived from the maps would hide reads from them
 
     def unrecorded(self) -> CatalogSnapshot:
-        """The snapshot itself."""
+        """Return the underlying snapshot."""
         return self._snapshot
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
-        """Find a relation, and note its name: a temporary relation could later hide what is found."""
+        """Look up a relation and record its name, because a temporary relation could later shadow the result."""
         self.dependencies.names.add(name)
         return super().relation(schema, name, search_path)
 
     def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
-        """Find a type, and note its name: the row type of a temporary relation could later hide what is found."""
+        """Look up a type and record its name, because a temporary relation's row type could later shadow the result."""
         self.dependencies.names.add(name)
         return super().user_type(schema, name, search_path)
 
     def statistics_of(self, table: Table) -> TableStatistics | None:
-        """Return the statistics by which the plan estimates a table, and note them."""
+        """Return and record the statistics that the plan uses for a table."""
         found = self.statistics.of(table)
         self.dependencies.statistics[table.id] = table, found
         return found
 
     def effects_of(self, routine: Routine, /) -> int:
-        """Summarize the effects of a routine, and note the routines that it may call."""
+        """Summarize the effects of a routine, and record the routines that it may call."""
         return effects_of(routine, self.routines)
 
     def identity_sequence(self, table_id: int, attnum: int) -> SequenceDescriptor | None:
-        """Find a column's sequence, and note only that one, although the search reads all sequences."""
+        """Find a column's sequence, and record only that one, although the search reads all sequences."""
         found = self._snapshot.identity_sequence(table_id, attnum)
         return None if found is None else self.sequence_by_id(found.id)

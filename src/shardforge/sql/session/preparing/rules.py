@@ -1,7 +1,9 @@
-"""Rewrites a statement on a relation with rules into the statements that take its place. `commands.rules` runs them.
+"""Rewrites a statement on a relation with rules into the statements that replace it. `commands.rules` runs them.
 
-An INSERT comes before the actions of its rules, an UPDATE or DELETE behind them. Each of them sees what those before it
-have done. Actions have the rights of the relation's owner; for the statement's own expressions the user's count.
+An INSERT runs before the actions of its rules, and an UPDATE or DELETE runs after them. Each statement sees the effects
+of the earlier ones. Actions run with the privileges of the relation's owner, while the statement's own expressions use
+the user's privileges.
+
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (RewriteQuery, fireRules), src/backend/tcop/pquery.c
 (PortalRunMulti).
 """
@@ -48,7 +50,7 @@ _RIGHTS: Final = {INSERT: "a", UPDATE: "w", DELETE: "d"}
 
 
 class Prepare(Protocol):
-    """Prepares one of the new statements. Its own rules are applied too, and `inside` names those being applied."""
+    """Prepares one rewritten statement, applying its rules too. `inside` lists the rules already being applied."""
 
     def __call__(self, node: Node, types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared: ...
 
@@ -86,7 +88,7 @@ class _Rewriting:
         self.kind, self.inner = next(iter(node.items()))
 
     def _width(self, source: Node) -> int:
-        """How many columns a SELECT has."""
+        """Return the number of columns of a SELECT."""
         types = list(self._environment.parameter_types)
         query = {"SelectStmt": self._rows.with_ctes(source)}
         bound = bind_statement(query, replace(self._environment, parameter_types=types))
@@ -94,7 +96,7 @@ class _Rewriting:
         return len(bound.outputs)
 
     def bind_own(self) -> tuple[Need, ...]:
-        """Bind the statement's own expressions to learn its parameters' types, and return the rights it needs."""
+        """Bind the statement's own expressions to infer its parameter types, and return the privileges it needs."""
         needs, right = self._environment.needs, _RIGHTS[self._event]
         bind_statement({"SelectStmt": self._rows.asked()}, self._environment)
         self._bind_returning()
@@ -106,7 +108,7 @@ class _Rewriting:
         return needs.listed()
 
     def _bind_returning(self) -> None:
-        """Bind RETURNING in the same way. Raises: 0A000 if it names the old or the new row."""
+        """Bind RETURNING in the same way. Raises: 0A000 if it refers to OLD or NEW."""
         query = self._rows.asked_back()
         if query is None:
             return
@@ -140,7 +142,7 @@ class _Rewriting:
         return found
 
     def original(self) -> Node | None:
-        """Return the statement itself, limited to the rows that no rule takes over, or None if a rule replaces it."""
+        """Return the original statement without the rows that INSTEAD rules handle, or None if it is replaced."""
         if any(rule.replaces for rule in self._rules):
             return None
         taken = [rule for rule in self._rules if rule.instead and rule.condition is not None]
@@ -169,7 +171,7 @@ class _Rewriting:
         return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
 
     def returning(self, action: Node, *, answers: bool) -> Node:
-        """Give an action the statement's RETURNING if it `answers` that, and otherwise remove the action's own."""
+        """Give an action the statement's RETURNING if it `answers` that clause, or else strip the action's own."""
         ((kind, inner),) = action.items()
         wanted = self.inner.get("returningClause")
         if "returningClause" not in inner:
@@ -179,7 +181,7 @@ class _Rewriting:
         return {kind: {**inner, "returningClause": {"exprs": self._rows.returned(wanted["exprs"], inner)}}}
 
     def answers(self) -> Rule | None:
-        """Return the rule that answers RETURNING. Raises: 0A000 if the statement has RETURNING and no rule does."""
+        """Return the rule that supplies RETURNING. Raises: 0A000 if the statement has RETURNING and no rule does."""
         found = next((rule for rule in self._rules if rule.replaces and any(map(_returns, rule.actions))), None)
         if found is None and "returningClause" in self.inner:
             word = _WORDS[self._event]
@@ -198,9 +200,9 @@ def _returns(action: str) -> bool:
 def prepare(
     ruled: Ruled, node: Node, environment: BindEnvironment, make: Prepare, inside: frozenset[tuple[int, str]]
 ) -> tuple[tuple[Step, ...], tuple[Need, ...], tuple[OutputColumn, ...] | None]:
-    """Prepare the statements that take the place of one. Raises: 42P17, 0A000.
+    """Prepare the statements that replace a statement. Raises: 42P17, 0A000.
 
-    Return these steps, the rights that the statement needs besides theirs, and its result columns.
+    Returns these steps, the privileges that the statement needs in addition to theirs, and its result columns.
     """
     relation, event, rules, _ = ruled
     if (relation.id, event) in inside:
@@ -232,7 +234,7 @@ def prepare(
 
 
 def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
-    """Make an action use the owner's rights on the relations that the rule names, and the user's on all else."""
+    """Make an action use the owner's privileges on the relations that the rule names, and the user's elsewhere."""
     named = {relation.id, *relations_read(rule)}
     needs = tuple(
         need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need

@@ -1,4 +1,4 @@
-"""Prepares the statements of a script one by one, because each may change what the later ones mean."""
+"""Prepares the statements of a multi-statement query (a script) one at a time, as each may affect later ones."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.control import check_failed_block
 
 TREES_MAX: Final = limits.declare(__name__, "TREES_MAX", 32, small=2)
-"""A script with more statements is not parsed as a whole: a tree takes a hundred times the memory of its text."""
+"""A longer script is not parsed as a whole, because a parse tree takes a hundred times the memory of its text."""
 
 
 async def statements(session: SessionState, text: str) -> AsyncIterator[Prepared]:
-    """Yield the statements of a script, each prepared just before it runs. A syntax error anywhere comes first."""
+    """Yield a script's statements, each prepared just before it runs. Any syntax error is raised up front."""
     single = find(session, Request(text, ()))
     if single is not None:
         yield single
@@ -55,7 +55,7 @@ def _has_many_semicolons(text: str) -> bool:
 
 
 def _one_by_one(session: SessionState, text: str, spans: list[tuple[int, int]]) -> Iterator[Prepared]:
-    """Check the syntax of all statements, and keep no tree. Those that the plan cache lacks are parsed again."""
+    """Check the syntax of all statements without keeping their trees. Those that miss the plan cache are reparsed."""
     checked = []
     for start, end in spans:
         statement = _parse_one(text[start:end], start)
@@ -85,7 +85,7 @@ def _prepare(session: SessionState, text: str, statement: Statement, offset: int
 
 @contextmanager
 def _positions_from(offset: int) -> Iterator[None]:
-    """The client counts the position of an error from the beginning of the script."""
+    """Make error positions relative to the start of the script, as the client expects."""
     try:
         yield
     except QueryError as error:

@@ -1,4 +1,4 @@
-"""Makes the plans that the cache lacks, stores those that can be shared, and counts why each was needed."""
+"""Builds plans after a plan cache miss, caches those that can be shared, and counts the reason for each miss."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 
 
 def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
-    """Prepare a client's statement that `find` has not found. If that fails, catch up with DDL and try again."""
+    """Prepare a client's statement after `find` has missed. On failure, catch up with pending DDL and retry."""
     try:
         return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
@@ -40,20 +40,20 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
         if not _may_lack_definitions(session):
             raise
     takes_long()
-    wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node
+    wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition on another node
     return _prepare_missing(session, request, checked(statement))
 
 
 def _may_lack_definitions(session: SessionState) -> bool:
-    """Whether DDL is pending (rule R9), or may not have waited for this process (rule R8)."""
+    """Whether DDL is pending (rule R9), or may have committed without waiting for this process (rule R8)."""
     catalog = session.instance.catalog
-    return not catalog.is_in_force() if session.stale is None else catalog.has_pending_ddl()  # it needs no lease
+    return not catalog.is_in_force() if session.stale is None else catalog.has_pending_ddl()  # needs no lease
 
 
 def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
-    """Prepare, through the cache, a statement that another one runs or whose plan is outdated."""
+    """Prepare a nested statement, or one whose plan is stale, using the plan cache."""
     found = find(session, request) or _prepare_missing(session, request, parsed())
-    # The text of a part is that of the whole, so its tree could not be made again.
+    # A part has the text of the whole statement, so its tree could not be recovered by reparsing.
     return found.for_statement(parsed(), found.constants) if found.part else found
 
 
@@ -65,15 +65,15 @@ def prepare_unshared(
     columns: tuple[OutputColumn, ...] | None,
     variables: Variables | None,
 ) -> Prepared:
-    """Prepare a statement whose plan does not go into the cache."""
+    """Prepare a statement without caching its plan."""
 
     def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
-        recording.dependencies.complete = is_planned(statement.node)  # a command's columns were not recorded
+        recording.dependencies.complete = is_planned(statement.node)  # lookups for a command's columns went unrecorded
         return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
 
     prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
     query = carried_query(statement.node)
-    is_copy = prepared.kind == "copystmt"  # it has only the parameters that its client has declared
+    is_copy = prepared.kind == "copystmt"  # COPY has only the parameters that the client declared
     if query is not None and "$" in statement.text and "ExecuteStmt" not in query and (types or not is_copy):
         part = "query" if is_copy or prepared.kind == "declarecursorstmt" else None
         carried = session.runner.prepare_part(replace(statement, node=query), types, variables, part=part)
@@ -85,7 +85,7 @@ def prepare_unshared(
 
 
 def record[T](session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
-    """Call `bind` over the session's catalog. Return its result, and what it has read from the catalog."""
+    """Call `bind` against the session's catalog, and return its result and its catalog dependencies."""
 
     def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
         return bind(BindEnvironment(catalog=catalog, search_path=path, settings=session.settings)), catalog.dependencies
@@ -108,9 +108,9 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
             if known := values_plans.find(session, statement.text, statement.marked, seen.scope):
                 session.instance.telemetry.plan_cache_hits_total += 1
                 return known
-    takes_long()  # a caller that cannot wait would throw the half-made plan away after one slice
+    takes_long()  # a caller that cannot wait would discard the partial plan after one time slice
     if names.shared is not None:
-        with suppress(DatabaseError):  # the statement may name a temporary table
+        with suppress(DatabaseError):  # the statement may refer to a temporary table
             prepared = _plan_once(session, request, statement, shared=True)
             if session.is_fresh(prepared):
                 return prepared
@@ -118,9 +118,9 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
 
 
 def _plan_once(session: SessionState, request: Request, statement: Statement, *, shared: bool) -> Prepared:
-    """Make the plan, or wait for another session that is making the same one.
+    """Build the plan, or wait for another session that is already building it.
 
-    With `shared`, names are looked up as if the session had no temporary schema.
+    With `shared`, names are resolved as if the session had no temporary schema.
     """
 
     def names() -> Names:
@@ -145,7 +145,7 @@ def _plan_once(session: SessionState, request: Request, statement: Statement, *,
 
 
 def _miss(session: SessionState, request: Request, statement: Statement, scope: object) -> tuple[object, str]:
-    """Return the key under which the statement's plan is expected, and the reason why no cached plan suits."""
+    """Return the cache key for the statement's plan, and the reason for the miss."""
     cache = session.instance.plans
     key = (request.lifts and statement.marked and values_plans.key(statement.marked, scope)) or request.text_key(scope)
     former: Dependencies | None = None
@@ -191,7 +191,7 @@ def _counted(
     reason: str,
     make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
 ) -> Prepared:
-    """Call `make` over a recording of the catalog, and count the plan and its time under `reason`."""
+    """Call `make` with a recording of the catalog, and count the plan and its planning time under `reason`."""
     clock = session.instance.clock
     began_ns = clock.monotonic_ns()
     prepared = _recorded(session, names, catalog, make)
@@ -210,7 +210,7 @@ def _recorded[T](
     """Call `make` with a recording of the catalog and with the search path."""
     settings = session.settings
     recording = RecordingCatalog(catalog, names.scope)
-    # The input functions of some types ask the settings for the catalog, as for an array of rows with a regclass.
+    # Some input functions reach the catalog through the settings, for example for an array of rows with a regclass.
     functions = CatalogFunctions(recording, names.path, settings)
     functions.access = names.access
     usual, settings.catalog_now = settings.catalog_now, lambda: functions

@@ -62,10 +62,10 @@ def prepare_statement(
     variables: Variables | None = None,
     inside: frozenset[tuple[int, str]] = frozenset(),
 ) -> Prepared:
-    """Bind and plan a statement. A command, such as SET, gets no plan: the session carries it out.
+    """Bind and plan a statement. A utility command such as SET gets no plan, because the session runs it directly.
 
-    `result_columns` describes the rows of a command that has some (SHOW, EXPLAIN, FETCH, EXECUTE). `inside` names the
-    rules of which the statement is an action. Raises: 42P18 for a parameter whose type cannot be inferred.
+    `result_columns` describes the rows of a command that returns rows (SHOW, EXPLAIN, FETCH, EXECUTE). `inside` lists
+    the rules that the statement is an action of. Raises: 42P18 for a parameter whose type cannot be inferred.
     """
     kind = kind_of(statement.node)
     declared = tuple(declared_types)
@@ -93,7 +93,7 @@ def prepare_statement(
     )
     ruled = rules.rules_for(catalog, statement.node, search_path, replica=settings.replica)
     if ruled is not None:
-        if statement.marked is not None:  # rules rewrite the parser's own nodes
+        if statement.marked is not None:  # rules need the parser's unabridged tree
             statement = replace(statement, node=parse(statement.text)[0].node, marked=None)
         return _rewritten(statement, ruled, environment, settings, declared, inside)
     return planned(statement, bind_statement(statement.node, environment), environment, settings, declared)
@@ -107,7 +107,7 @@ def _rewritten(
     declared: tuple[int, ...],
     inside: frozenset[tuple[int, str]],
 ) -> Prepared:
-    """Prepare a statement that rules replace with others."""
+    """Prepare a statement that rules rewrite into other statements."""
     catalog = _recording(environment)
 
     def make(node: dict[str, Any], types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared:
@@ -201,7 +201,7 @@ def _recording(environment: BindEnvironment) -> RecordingCatalog:
 
 
 def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:
-    """Return the declared types with each domain replaced by its base type, and the domains by their places."""
+    """Return the declared types with domains replaced by their base types, and the domains by position."""
     domains = {n: oid for n, oid in enumerate(declared) if oid in DOMAIN_OIDS}
     below = [
         type_below_domain(catalog, oid, "", array=False).oid
@@ -213,7 +213,7 @@ def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[l
 
 
 def is_planned(node: dict[str, Any]) -> bool:
-    """Whether a statement is bound and planned; the session carries out all others itself."""
+    """Whether a statement is bound and planned. All others are utility commands."""
     name, inner = next(iter(node.items()))
     if name == "UpdateStmt":
         return constraints_to_revalidate(node) is None
@@ -221,9 +221,9 @@ def is_planned(node: dict[str, Any]) -> bool:
 
 
 def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
-    """Recognize `UPDATE pg_constraint SET convalidated = false`, and return None for any other statement.
+    """Recognize `UPDATE pg_constraint SET convalidated = false`. Returns None for any other statement.
 
-    The result is a query for the table and the oid of each constraint that the UPDATE names.
+    The result is a query for the table and oid of each constraint that the UPDATE matches.
     """
     update = node.get("UpdateStmt")
     if update is None or update["relation"]["relname"] != "pg_constraint":
@@ -241,7 +241,7 @@ def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the query inside COPY, DECLARE, EXPLAIN, CREATE TABLE AS or SELECT INTO. Its parameters are theirs."""
+    """Return the query inside COPY, DECLARE, EXPLAIN, CREATE TABLE AS or SELECT INTO, which share its parameters."""
     name, inner = next(iter(node.items()))
     if name == "SelectStmt" and "intoClause" in inner:
         return {name: {key: value for key, value in inner.items() if key != "intoClause"}}

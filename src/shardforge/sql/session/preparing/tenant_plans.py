@@ -1,4 +1,4 @@
-"""Offers new plans to other tenants, and gives a tenant a copy of such a plan (`plan_cache.tenants`)."""
+"""Publishes new plans as models for other tenants, and copies a model for a tenant (see `plan_cache.tenants`)."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from shardforge.sql.session.settings.values import without_tenant
 from shardforge.sql.session.state import SessionState
 
 TEXT_MAX: Final = LONG_TEXT
-"""The plan of a longer text is freed little by little, which a model would undo."""
+"""The plan of a longer statement is freed incrementally, which a reference from a model would prevent."""
 
 
 class _Family(NamedTuple):
-    """A statement without its tenant."""
+    """A statement's cache key with the tenant removed."""
 
     key: object
     qualifier: str
@@ -37,7 +37,7 @@ class _Family(NamedTuple):
 
 
 class _Copy(NamedTuple):
-    """A tenant's copy of a model, and its partners for the model's oids."""
+    """A tenant's copy of a model, and the mapping from the model's oids to the tenant's."""
 
     model: Model
     prepared: Prepared
@@ -45,7 +45,7 @@ class _Copy(NamedTuple):
 
 
 def _family(key: tuple[object, ...], names: Names, settings: tuple[str, ...]) -> _Family:
-    """`key` is a key of the plan cache, which begins with a text and ends with a scope."""
+    """Remove the tenant from a plan cache key, which starts with a text and ends with a scope."""
     qualifier, pieces = without_qualifier(str(key[0]), names.catalog)
     path = tuple([None if is_tenant(name) else name for name in names.path])
     return _Family((pieces, *key[1:-1], names.catalog.database.id, path, without_tenant(settings)), qualifier, pieces)
@@ -59,14 +59,14 @@ def _names_for_all(session: SessionState) -> Names | None:
 def offer(
     session: SessionState, key: tuple[object, ...], text: str, prepared: Prepared, form: Form | None = None
 ) -> None:
-    """Make a model of a plan that is now stored under `key`. `form` has only this plan, if it is a template's."""
+    """Publish the plan just cached under `key` as a model. For a template's plan, `form` contains only that plan."""
     names, executable = _names_for_all(session), prepared.executable
     if names is None or executable is None or executable.plan.failure is not None or len(text) > TEXT_MAX:
         return
     if prepared.outline is not None:
-        return  # its plans are made from its bound tree, which a copy would not have
+        return  # its plans are built from its bound tree, which a copy would not have
     if prepared.dependencies.scope != names.scope or not session.is_fresh(prepared):
-        return  # the policies below must be those that it was bound with
+        return  # the policies computed below must be those that it was bound with
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
     for known in models.of(family.key):
         if _is_own(known, family, names) and not session.is_fresh(known.prepared):
@@ -76,7 +76,7 @@ def offer(
 
 
 def find_for_text(session: SessionState, key_in: Callable[[object], tuple[object, ...]]) -> Prepared | None:
-    """The tenant's copy of a plan that has the statement's own literals. It has no text and no tree."""
+    """Return the tenant's copy of a plan that contains the statement's literals. The copy has no text or tree."""
     names, copies = _names_for_all(session), session.instance.plans.copies
     if names is None:
         return None
@@ -94,7 +94,7 @@ def find_for_text(session: SessionState, key_in: Callable[[object], tuple[object
 def find_for_template(
     session: SessionState, key_in: Callable[[object], tuple[object, ...]], lifted: Lifted
 ) -> TemplatePlan | None:
-    """The tenant's copy of a template's plan for these literals."""
+    """Return the tenant's copy of a template's plan for these literals."""
     names, copies = _names_for_all(session), session.instance.plans.copies
     if names is None:
         return None
@@ -124,10 +124,11 @@ def _copy_of_any(session: SessionState, names: Names, key: tuple[object, ...], l
             continue
         schemas = _exchanged(model, family.qualifier, names.path)
         copy = None if schemas is None else _copy(session, names, model, *schemas)
-        if copy is not None and session.is_fresh(copy.prepared):  # a temporary table may hide one of its tables
+        if copy is not None and session.is_fresh(copy.prepared):  # a temporary table may shadow one of its tables
             models.put(family.key, model)
             if model.qualifier == family.qualifier:
-                copy.prepared.tally = model.prepared.tally  # finding it would parse the text; the log checks its user
+                # A lookup would have to parse the text. The statement log checks the tally's user.
+                copy.prepared.tally = model.prepared.tally
             session.instance.telemetry.plan_cache_copies_total += 1
             return copy
     return None
@@ -138,7 +139,7 @@ def _is_own(model: Model, family: _Family, names: Names) -> bool:
 
 
 def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str, str] | None:
-    """The model's schema and the one that takes its place, everywhere. They are empty if only the roles differ."""
+    """Return the model's schema and the one that replaces it everywhere. Both are empty if only the roles differ."""
     pairs = {(model.qualifier, qualifier), *zip(model.path, path, strict=True)}
     changed = [pair for pair in pairs if pair[0] != pair[1]]
     if not changed:
@@ -153,7 +154,8 @@ def _copy(session: SessionState, names: Names, model: Model, old: str, new: str)
     match = None if pattern is None else pattern.match(catalog, names.scope, new, session.instance.plans.shape_of)
     if pattern is None or match is None:
         return None
-    if model.policies:  # row security is a part of a table's shape, so without it the tenant has no policies either
+    # Row security is part of a table's shape, so if the model has no policies, neither has the tenant.
+    if model.policies:
         roles = RecordingCatalog(catalog, names.scope)
         if _policies(session, roles, match.dependencies) != model.policies:
             return None
@@ -172,7 +174,7 @@ def _copy(session: SessionState, names: Names, model: Model, old: str, new: str)
 
 
 def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared:
-    """The copy locks the tenant's own tables, and needs the rights on those."""
+    """Build the copy, which locks the tenant's own tables and requires privileges on them."""
     own = match.oids.get
     return Prepared(
         Statement({next(iter(model.node)): {}}, ""),

@@ -1,8 +1,8 @@
-"""Checks that a bound tree with parameters means, for given values, the same as a tree with constants in their places.
+"""Checks that a bound tree with parameters is equivalent, for given values, to a tree with constants instead.
 
-Both trees were bound from the same text, so they have the same shape and the same column ids. The binder folds
-conversions of constants and leaves those of parameters; a constant is therefore compared with the conversion's value,
-and `folded` makes such conversions parameters of their own, so that they too are done once a statement.
+Both trees were bound from the same text, so they have the same structure and the same column ids. The binder folds
+casts of constants but not casts of parameters, so a constant is compared with the value of the cast. `folded` turns
+such casts into parameters of their own, so that they too are evaluated only once per statement.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types.registry import coercion
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 
 @dataclass(slots=True)
@@ -28,9 +28,9 @@ class Comparison:
     params: Sequence[Any]
     equal: bool = True
     different: set[int] = field(default_factory=set)
-    """The parameters (from 0) at whose places the trees differ."""
+    """The indexes (from 0) of the parameters at which the trees differ."""
     conversions: dict[int, tree.Expression] = field(default_factory=dict)
-    """Conversions that stand where the other tree has a constant, by id()."""
+    """The conversions at positions where the other tree has a constant, by id()."""
 
 
 def compare(exact: Any, general: Any, params: Sequence[Any]) -> Comparison:
@@ -67,16 +67,16 @@ def _compare(exact: Any, general: Any, made: Comparison) -> bool:
 
 
 def _blame(general: Any, made: Comparison) -> bool:
-    """Note the parameters below a node that has no counterpart. Return False if there are none."""
+    """Record the parameters below a node that has no counterpart. Returns False if there are none."""
     indexes = {node.index for node in walk.nodes(general) if isinstance(node, tree.Param)}
     made.different |= indexes
     return bool(indexes)
 
 
 def folded(general: Any, conversions: Sequence[tree.Expression], first: int, limits: Mapping[int, int]) -> Any:
-    """Return the tree with a parameter for each of the conversions, numbered from `first`.
+    """Return the tree with each conversion replaced by a parameter, numbered from `first`.
 
-    `limits` has the values of the parameters that are counts of LIMIT. Each of these is converted to a bigint.
+    `limits` holds the values of the parameters that are LIMIT counts, each of which is converted to a bigint.
     """
 
     def expected(conversion: tree.Expression) -> int:
@@ -95,7 +95,7 @@ def _is_value(exact: tree.Const, general: Any, params: Sequence[Any]) -> bool:
         value = _value(general, params)
     except DatabaseError, _NotConstantError:
         return False
-    # Some values are equal and yet not shown alike, such as 1.0 and 1.00.
+    # Compare the reprs, because some equal values are displayed differently, such as 1.0 and 1.00.
     return (
         (exact.type, exact.typmod) == (general.type, general.typmod)
         and type(value) is type(exact.value)
@@ -104,7 +104,7 @@ def _is_value(exact: tree.Const, general: Any, params: Sequence[Any]) -> bool:
 
 
 def _value(expression: Any, params: Sequence[Any]) -> Any:
-    """Compute a parameter or a conversion of one, by the same functions that fold a constant."""
+    """Evaluate a parameter or a conversion of one, using the same functions as constant folding."""
     match expression:
         case tree.Param(index=index):
             return params[index]

@@ -1,7 +1,7 @@
-"""Makes one plan for all statements that differ only in the rows of their long VALUES.
+"""Builds one plan for all statements that differ only in the rows of their long VALUES lists.
 
-Such a statement is known by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
-takes the cells of each list as one parameter.
+Such a statement is keyed by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
+takes all cells of each list as one parameter.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
 
 
 def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
-    """Return the statement with the plan of an earlier one, if there is such a plan and it can read these cells."""
+    """Return the statement with an earlier statement's plan, if one is cached and can read these cells."""
     cache, shared = session.instance.plans, key(marked, scope)
     known = cache.plans.get(shared)
     if known is None or not session.is_fresh(known):
@@ -47,7 +47,7 @@ def find(session: SessionState, text: str, marked: Marked, scope: object) -> Pre
 def prepare(
     session: SessionState, statement: Statement, marked: Marked, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
-    """Plan and cache the statement with its cells as parameters, or return None. Raises the errors of binding."""
+    """Plan and cache the statement with its cells as parameters, or return None. Raises binding errors."""
     settings, shared = session.settings, key(marked, catalog.dependencies.scope)
     if shared is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
         return None
@@ -57,13 +57,14 @@ def prepare(
     bound = bind_statement(statement.node, environment)
     noted = environment.cell_readers or []
     constants = tuple([None if found is None else found[1] for found in noted])
-    if None in noted:  # some rows were bound one by one, and are a part of the plan
+    if None in noted:  # some rows were bound individually, and are embedded in the plan
         return replace(planned(statement, bound, environment, settings), constants=constants)
     places = {found.location: place for place, found in enumerate(marked.lists.values())}
     made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment, settings)
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in filter(None, noted)])
     session.instance.plans.plans.put(shared, made)
     forms = [form for found in marked.lists.values() if isinstance(found, LongValues) for form in found.forms]
-    if not any(may_name_objects(form.text) for form in forms):  # the marked text, which is checked later, lacks them
+    # The later check sees only the marked text, without the cells.
+    if not any(may_name_objects(form.text) for form in forms):
         tenant_plans.offer(session, shared, marked.text, made)
     return made.for_statement(Statement(made.node, statement.text), constants)

@@ -1,8 +1,8 @@
-"""This package holds the reads that a session makes of something other than all the newest rows.
+"""Reads that return something other than the complete, latest data.
 
-as_of         reads at a past timestamp, which `shardforge.as_of_system_time` names
+as_of         historical reads at the timestamp set by `shardforge.as_of_system_time`
 stale_reads   reads at a closed timestamp, which need no leader
-definitions   whether a query without tables answers from the catalog, which may be old
-rights        the privileges and policies that a read of another time needs
-gaps          reads that pass over damaged files, and tell the client which rows are missing
+definitions   detects whether a query without tables depends on the catalog, which may be stale
+rights        the privileges and policies required to read at another timestamp
+gaps          reads that skip corrupt files, and warn the client about the missing rows
 """

@@ -1,10 +1,11 @@
-"""Reads of the past: the meaning of the setting `shardforge.as_of_system_time`.
+"""Implements historical reads, which are requested with the setting `shardforge.as_of_system_time`.
 
-The setting is "" (off), a negative interval ('-10s') or a timestamp. A transaction that begins while it is set is read
-only and sees the database as it was then, at one timestamp of the oracle. PostgreSQL's grammar has no place for
-CockroachDB's AS OF SYSTEM TIME, so a setting stands for it.
-Invariant: a table is read only as of a time since which its definition has not changed, and never under a name
-that meant another table then, because statements are bound to the catalog of today.
+The setting is "" (off), a negative interval ('-10s') or a timestamp. A transaction that begins while it is set is
+read-only, and sees the database as it was at that time, at a single oracle timestamp. It is a setting because
+PostgreSQL's grammar has no equivalent of CockroachDB's AS OF SYSTEM TIME clause.
+
+Invariant: statements are bound against the current catalog. A table can therefore be read only as of a time since which
+its definition has not changed, and never under a name that referred to a different table at that time.
 """
 
 from __future__ import annotations
@@ -34,14 +35,14 @@ NAME = "shardforge.as_of_system_time"
 
 
 def moment_of(settings: Settings, *, serves: bool) -> Callable[[Timeline, Timestamp], Timestamp]:
-    """Turn the setting into the function by which `Coordinator.begin_at` finds the timestamp.
+    """Convert the setting into the function that `Coordinator.begin_at` uses to find the timestamp.
 
-    An interval counts back from the cluster's time, because this node's clock may be wrong. Raises: 22007 for a text
-    that is neither an interval nor a timestamp, and 0A000 unless the node `serves` strong reads.
+    An interval is relative to the cluster's time, because this node's clock may be wrong. Raises: 22007 if the text is
+    neither an interval nor a timestamp, and 0A000 unless the node `serves` strong reads.
     """
     text = settings.as_of
     if not serves:
-        raise unsupported(f"{NAME} on a node that does not serve")
+        raise unsupported(f"{NAME} on a node that does not serve strong reads")
     if text.startswith("-"):
         interval = parse_interval(text)
         return lambda timeline, now: timeline.timestamp_at(
@@ -53,26 +54,26 @@ def moment_of(settings: Settings, *, serves: bool) -> Callable[[Timeline, Timest
 
 def _since_1970(moment: int, text: str) -> int:
     if moment + UNIX_EPOCH_TO_2000_US <= 0:
-        raise QueryError(f'{NAME} = "{text}" is before the database', "22023")
+        raise QueryError(f'{NAME} = "{text}" is before the database existed', "22023")
     return min(moment + UNIX_EPOCH_TO_2000_US, INFINITY - 1)
 
 
 def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepared, timestamp: Timestamp) -> None:
-    """Raise 0A000 if a table of the statement had another definition at the timestamp, or did not exist."""
+    """Raise 0A000 if one of the statement's tables had a different definition at the timestamp, or did not exist."""
     if store.changed <= timestamp:
         return
     for oid, _, name in prepared.locks:
         table = catalog.table_by_id(oid)
-        # A statement does not lock the levels between a partitioned table and its leaves.
+        # A statement does not lock the intermediate levels between a partitioned table and its leaves.
         below = [] if table is None else [one.id for one in with_partitions(catalog, table) if one.partitioning]
         if any(store.redefined.get(one, 0) > timestamp for one in (oid, *below)):
             raise unsupported(f'reading table "{name}" as of a time before its definition changed')
 
 
 def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepared, path: Sequence[str]) -> None:
-    """Raise 0A000 if a name of the statement meant another relation in the past, as after a swap by RENAME.
+    """Raise 0A000 if a name in the statement referred to a different relation then, as after a swap by RENAME.
 
-    One view may replace another, since views always have their present definitions.
+    A view is allowed to have replaced another view, since views are always read with their current definitions.
     """
     used = [catalog.relation_by_id(use.table) for use in prepared.locks]
     names = [(one.schema_id, one.name) for one in used if isinstance(one, Table | View)]
@@ -96,7 +97,7 @@ def _check_same(name: str, found: Relation | None, former: Relation | None) -> N
 
 
 async def check_rows(instance: Instance, transaction: Transaction) -> None:
-    """Raise 57P03 if the cluster was a standby with wrong rows then. `Instance.check_rows` covers later times."""
+    """Raise 57P03 if the cluster was then a standby with incorrect rows. `Instance.check_rows` covers later times."""
     time_us = transaction.coordinator.oracle.timeline.time_of(transaction.as_of)
     if instance.check_snapshot is not None and time_us < instance.guarded_us:
         await instance.check_snapshot(instance, transaction)

@@ -1,7 +1,8 @@
-"""Whether a query that scans no table still answers from the catalog. PURE.
+"""Detects whether a query that scans no table still returns information from the catalog. PURE.
 
-Such a query takes no snapshot, so nothing else notices that its process may have missed DDL. Probes and monitors must
-keep working then, so the rest is told apart from them here. Only a process that doubts its catalog asks.
+Such a query takes no snapshot, so nothing else would detect that its process may have missed DDL. Health probes and
+monitoring queries must keep working in that situation, so this module distinguishes them from queries that need an
+up-to-date catalog. It is used only by a process whose catalog may be stale.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ _FAMILIES_OF_THE_NODE: Final = frozenset(
     for name in ("advisory", "other_sessions", "replication", "session_info", "sleep", "statistics", "view_functions")
 )
 _SCOPE: Final = frozenset({"_databases", "_role_names", "_roles", "_schema_names", "_schemas"})
-"""The maps of the catalog that any statement may have read, for its search path and its user."""
+"""The catalog maps that any statement may read, just to resolve its search path and its user."""
 
 
 def shows_definitions(prepared: Prepared, catalog: CatalogSnapshot) -> bool:
-    """Whether a query uses an object of a user, a catalog table, or a built-in function that looks objects up."""
+    """Whether a query uses a user-defined object, a catalog table, or a built-in function that looks up objects."""
     entries = prepared.dependencies.entries
     if prepared.locks or any(found and name not in _SCOPE for (name, _), found in entries.items()):
         return True
@@ -45,7 +46,7 @@ def shows_definitions(prepared: Prepared, catalog: CatalogSnapshot) -> bool:
 
 
 def _looks_up(part: Node) -> bool:
-    if "typeName" in part:  # regclass and its like
+    if "typeName" in part:  # regclass and similar types
         return _last(part["typeName"]["names"]).startswith("reg")
     if "funcname" not in part:
         return False

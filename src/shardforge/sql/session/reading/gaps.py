@@ -1,4 +1,4 @@
-"""Warns a client of the rows that it misses when `shardforge.skip_damaged` lets its reads pass damaged files."""
+"""Warns a client about the rows that are missing when `shardforge.skip_damaged` lets its reads skip corrupt files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NAME = "shardforge.skip_damaged"
 
 
 class GapNotices:
-    """Tells one session's client of the rows that its reads have passed over."""
+    """Sends one session's client warnings about the rows that its reads have skipped."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class GapNotices:
         catalog: Callable[[], CatalogSnapshot],
         notice: Callable[..., None],
     ) -> None:
-        """`viewer` and `catalog` give the session's user and catalog, and `notice` queues a notice for its client."""
+        """`viewer` and `catalog` return the session's user and catalog. `notice` queues a notice for its client."""
         self._instance = instance
         self._viewer = viewer
         self._catalog = catalog
@@ -37,18 +37,18 @@ class GapNotices:
         self._has_warned_of_losses = False
 
     def forget(self) -> None:
-        """Warn again, because the session has another client."""
+        """Re-enable the one-time warning, because the session has a new client."""
         self._has_warned_of_losses = False
 
     def pass_over(self, transaction: Transaction) -> None:
-        """Let a transaction read past damaged files. For the session's first one, also warn of lost commits."""
+        """Let a transaction skip corrupt files. For the session's first such transaction, also warn of lost commits."""
         transaction.passes_gap = self._warn_of_gap
         if not self._has_warned_of_losses:
             self._has_warned_of_losses = True
             self._warn_of_losses()
 
     def _warn_of_gap(self, gap: Gap) -> None:
-        """Warn the client of one gap, and name the rows on both sides of it if they are known."""
+        """Warn the client of one gap, and identify the rows on either side of it if they are known."""
         number = table_finder(self._catalog().tables())(gap.start)
         table = next((table for table in self._catalog().tables() if table.id == number), None)
         if table is None:
@@ -63,11 +63,11 @@ class GapNotices:
         placed = ""
         if gap.start[:1] == b"h":
             placed = f" in hash bucket {int.from_bytes(gap.start[1:3])}"
-        where = " and ".join(limits) if limits else "which ones is not known"
+        where = " and ".join(limits) if limits else "their keys are unknown"
         self._notice("WARNING", "XX001", f'rows of table "{table.name}" could not be read{placed}: {where}')
 
     def _warn_of_losses(self) -> None:
-        """Warn the client of lost definitions and commits, and name the rows of its database that lack changes."""
+        """Warn the client of lost definitions and commits, and list the rows of its database that lost changes."""
         lost = self._instance.catalog.lost
         for what in (*lost.get(0, ()), *lost.get(self._catalog().database.id, ())):
             self._notice("WARNING", "XX001", what)
@@ -86,14 +86,14 @@ class GapNotices:
             for key, value in why.writes:
                 table = tables.get(table_of(key))
                 if table is not None:
-                    with suppress(ValueError, IndexError, TypeError, DatabaseError):  # the row may be damaged
-                        shown = "a deleted one" if value is None else self._key_text(table, (key, value))
+                    with suppress(ValueError, IndexError, TypeError, DatabaseError):  # the row may be corrupt
+                        shown = "a deleted row" if value is None else self._key_text(table, (key, value))
                         rows.setdefault(table.name, []).append(shown)
             for name, some in rows.items():
                 self._notice(
                     "WARNING",
                     "XX001",
-                    f'rows of table "{name}" lack changes that are lost: {", ".join(some)}',
+                    f'rows of table "{name}" have lost changes: {", ".join(some)}',
                 )
 
     def _key_text(self, table: Table, row: Row) -> str:

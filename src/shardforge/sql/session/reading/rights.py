@@ -1,15 +1,16 @@
-"""The one rule for reading rows of another time: it takes the privileges and the policies of both times. PURE.
+"""Enforces that reading rows of another time requires the privileges and policies of both times. PURE.
 
-A statement is bound to one catalog, and checked against it like any other. `require` checks it against a second one:
-the past catalog for `shardforge.as_of_system_time`, imported snapshots and change feeds, and the present one for
-follower reads, which are bound to the past. It refuses whatever the second catalog might not have shown:
+A statement is bound against one catalog, and checked against it as usual. `require` checks it against a second catalog.
+That is the past catalog for `shardforge.as_of_system_time`, imported snapshots and change feeds, and the current
+catalog for follower reads, which are bound against the past. It rejects anything that the second catalog might have
+hidden:
 
-- The user must exist in it, with SELECT on the columns and USAGE of the schema, and be allowed its SET ROLE.
-- The policies that the statement applies must be at least as strict as those of the second catalog.
-- A view or a SECURITY DEFINER function lends its owner's rights only if it is the same in both. Otherwise the user
-  needs rights of its own on the tables below.
+- The user must exist in it, with SELECT on the columns and USAGE on the schema, and its SET ROLE must be allowed.
+- The policies that the statement applies must be at least as strict as those in the second catalog.
+- A view or a SECURITY DEFINER function confers its owner's privileges only if it is identical in both catalogs.
+  Otherwise the user needs its own privileges on the underlying tables.
 
-Definitions are compared, not evaluated. Callers exempt a user who is a superuser now, since that one can become anyone.
+Definitions are compared, not evaluated. Callers exempt a user who is currently a superuser, and so can become any role.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from shardforge.sql.catalog.roles import may_become, memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 _ASKS_FOR_ROLES: Final = re.compile(r"pg_has_role|has_\w+_privilege|pg_auth_members|pg_roles|_roles\b", re.IGNORECASE)
-"""Functions and catalog tables that answer from today's roles, whichever time is read."""
+"""Matches the functions and catalog tables that reflect the current roles, regardless of the time being read."""
 
 
 class Reader(NamedTuple):
-    """The oids of the roles that a session reads as. A role that was dropped has 0."""
+    """The oids of the roles that a session reads as. A dropped role has oid 0."""
 
     session_user: int
     user: int
@@ -54,9 +55,10 @@ def require(
     *,
     is_past: bool,
 ) -> None:
-    """Raise 42501 unless the `other` catalog also allows what a statement reads. `is_past`: it is the older one.
+    """Raise 42501 unless the `other` catalog also allows the statement's reads.
 
-    `tables` are the oids of all tables that the statement reaches, partitions and children included.
+    `is_past` means that `other` is the older catalog. `tables` are the oids of all tables that the statement accesses,
+    including partitions and children.
     """
     reads = [need for need in needs if _reads_rows(need, bound)]
     if not reads:
@@ -75,7 +77,7 @@ def require(
 
 
 def require_others(reader: Reader, needs: Sequence[Need], bound: CatalogSnapshot, present: CatalogSnapshot) -> None:
-    """Raise 42501 unless the `present` catalog allows the rest of a statement: functions, sequences and catalogs."""
+    """Raise 42501 unless the `present` catalog allows the statement's other uses: functions, sequences, catalogs."""
     others = tuple(need for need in needs if need.kind != "c" and not _reads_rows(need, bound))
     if others:
         require_role(reader, present)
@@ -117,7 +119,7 @@ class _Comparison:
         self._user = require_role(reader, other)
 
     def require_same_parents(self, named: set[int], tables: Iterable[int]) -> None:
-        """A right on a parent covers only the tables that are its partitions or children in both catalogs."""
+        """Require that a privilege on a parent covers only tables that are its descendants in both catalogs."""
         for oid in tables:
             table, other = self._bound.table_by_id(oid), self._other.table_by_id(oid)
             if table is None or other is None:
@@ -126,7 +128,7 @@ class _Comparison:
                 raise _differs(table, "It is a partition or child of another table at only one of the two times.")
 
     def require_as_bound(self, reads: Sequence[Need]) -> None:
-        """Each role must have the rights that the statement uses it for."""
+        """Require that each role has, in the other catalog too, the privileges that the statement uses it for."""
         self._require_definers()
         for need in reads:
             found = self._bound.relation_by_id(need.oid)
@@ -138,7 +140,7 @@ class _Comparison:
                 self._require_policies(found, other, role)
 
     def has_own_rights(self, reads: Sequence[Need]) -> bool:
-        """Whether the user may read all rows of the tables directly, so that views and functions do not matter."""
+        """Whether the user may read all rows of the tables directly, which makes views and functions irrelevant."""
         try:
             for need in reads:
                 table = self._bound.table_by_id(need.oid)
@@ -151,7 +153,7 @@ class _Comparison:
         return True
 
     def _other_table(self, table: Table) -> Table | None:
-        """The table in the other catalog. None if it is newer, so that the past has no rows of it."""
+        """Return the table in the other catalog, or None if it was created later and so had no rows in the past."""
         found = self._other.table_by_id(table.id)
         if found is None and not self._is_past:
             raise _differs(table, "It has been dropped.")
@@ -164,7 +166,7 @@ class _Comparison:
         access.check((need._replace(role=0),))
         here, there = self._bound.relation_by_id(need.oid), self._other.relation_by_id(need.oid)
         if not need.role and isinstance(here, Table | View) and isinstance(there, Table | View):
-            # A stored query needs no USAGE, so demand it only of a role that has it where the statement is bound.
+            # A stored query needs no USAGE, so require it only of a role that has it in the bound catalog.
             schema, own = self._bound.schema_by_id(here.schema_id), access_of(self._bound, self._bound.role_by_id(role))
             if schema is not None and (own is None or "U" in rights_of(schema, own.roles)):
                 access.check((Need("n", there.schema_id, "U"),))
@@ -172,7 +174,7 @@ class _Comparison:
     def _require_view(self, view: View, need: Need, role: int) -> None:
         other = self._other.relation_by_id(view.id)
         if other is None and self._is_past and (view.owner == role or view.has_option("security_invoker")):
-            return  # it lends no rights, and no older policy can rely on it
+            return  # it confers no privileges, and no older policy can depend on it
         if not isinstance(other, View) or _meaning(other) != _meaning(view):
             raise _differs(view, "Its definition or its owner has changed.")
         self._require_right(need, role)
@@ -185,12 +187,12 @@ class _Comparison:
             if known is None or _behavior(known.routine) != _behavior(routine):
                 raise _differs(routine, "Its definition or its owner has changed.")
             own = access_of(self._bound, self._bound.role_by_id(caller))
-            if own is None or own.has(routine, "X"):  # a trigger calls it without that right
+            if own is None or own.has(routine, "X"):  # a trigger calls it without that privilege
                 self._require_right(Need("f", routine.id, "X"), caller)
             self._require_same_routines(routine)
             self._require_same_roles(routine, routine.source)
             caller = routine.owner
-        if caller != self._reader.acting:  # such as REFRESH MATERIALIZED VIEW, which acts as the owner
+        if caller != self._reader.acting:  # for example, REFRESH MATERIALIZED VIEW acts as the owner
             raise QueryError("permission denied to read another time with the rights of an object's owner", "42501")
 
     def _require_policies(self, table: Table, other: Table, role: int) -> None:
@@ -210,7 +212,7 @@ class _Comparison:
                 self._require_same_context(table, policy.using)
 
     def _require_same_context(self, guarded: Table | View, query: View) -> None:
-        """A query that hides rows also depends on the functions that it calls, and on who the user is."""
+        """Require that the functions and the user's identity, on which a row-filtering query depends, are unchanged."""
         texts = [query.query]
         if query.depends_on_routines:
             self._require_same_routines(guarded)
@@ -220,7 +222,7 @@ class _Comparison:
         self._require_same_roles(guarded, " ".join(texts))
 
     def _require_same_routines(self, guarded: Table | View | Routine) -> None:
-        """No routine may have been replaced: a body in PL/pgSQL does not record which ones it calls."""
+        """Require that no routine at all was replaced, because a PL/pgSQL body does not record which ones it calls."""
         old, new = (self._other, self._bound) if self._is_past else (self._bound, self._other)
         for oid in new.routines.by_id.changed_keys(old.routines.by_id):
             before, after = old.routines.get(oid), new.routines.get(oid)
@@ -269,7 +271,7 @@ def _behavior(routine: Routine) -> tuple[object, ...]:
 
 
 def _are_among(some: Sequence[Policy], others: Sequence[Policy]) -> bool:
-    """Whether the USING of each policy is also that of one of the others."""
+    """Whether every policy in `some` has the same USING condition as one of `others`."""
     known = [_condition(policy) for policy in others]
     return all(_condition(policy) in known for policy in some)
 

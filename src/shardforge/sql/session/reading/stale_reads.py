@@ -1,11 +1,13 @@
-"""Sessions that read older data: follower reads, and the reads of a standby, which is a node without a majority.
+"""Implements stale reads: follower reads, and reads on a node that has no quorum.
 
-Both are read only. On a standby, a session's consistency level may forbid old data, and its reads are then refused. A
-statement takes the newest closed timestamp and the catalog of that timestamp, without waiting in between. A REPEATABLE
-READ transaction, or a block with an open cursor, keeps both for its later statements.
+In this module, *standby* means a node without a quorum, not a standby cluster. Both kinds of session are read-only. On
+a standby, reads are rejected if the session's consistency level does not allow data of that age.
 
-Invariant: a statement reads tables at a closed timestamp, with the definitions that they had at that timestamp.
-Its user needs the rights of that timestamp, and those of the newest catalog that this process knows.
+A statement takes the latest closed timestamp and the catalog at that timestamp, without waiting in between. A
+REPEATABLE READ transaction, or a transaction block with an open cursor, keeps both for its later statements.
+
+Invariant: a statement reads tables at a closed timestamp, with the definitions that they had at that timestamp. Its
+user needs the privileges both at that timestamp and in the latest catalog that this process has.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from shardforge.txn.coordinator import Isolation, Transaction
 
 
 class Stream:
-    """The batches of a query. `open` is true until they have all been taken, or were given up."""
+    """The batches of a query. `open` is true until they have all been consumed or discarded."""
 
     def __init__(self, batches: AsyncGenerator[list[Row]]) -> None:
         self._batches = batches
@@ -42,13 +44,13 @@ class Stream:
             raise
 
     async def aclose(self) -> None:
-        """Give up the remaining batches."""
+        """Discard the remaining batches."""
         self.open = False
         await self._batches.aclose()
 
 
 class StaleReading:
-    """The stale reads of one session."""
+    """The stale-read state of one session."""
 
     def __init__(
         self,
@@ -58,9 +60,9 @@ class StaleReading:
         reader: Callable[[], rights.Reader],
     ) -> None:
         self.schema: CatalogSnapshot | None = None
-        """The catalog of the timestamp that the transaction keeps. With None, the current catalog is used."""
+        """The catalog at the timestamp that the transaction has pinned, or None to use the current catalog."""
         self._catalog_at_timestamp: CatalogSnapshot | None = None
-        """The catalog at the moment when the transaction took its timestamp."""
+        """The catalog at the time that the transaction took its timestamp."""
         self._position_at_timestamp = 0
         self._newest_seen = 0
         self._streams: WeakSet[Stream] = WeakSet()
@@ -86,7 +88,7 @@ class StaleReading:
     # ---- statements ------------------------------------------------------------------------------
 
     def look(self, transaction: Transaction | None) -> None:
-        """Advance to the newest closed timestamp before a statement is bound, unless the transaction keeps its own."""
+        """Advance to the latest closed timestamp before a statement is bound, unless the transaction has pinned one."""
         self._store.wanted()
         self._store.advance()
         if transaction is None or not self._keeps_timestamp(transaction):
@@ -113,7 +115,7 @@ class StaleReading:
             self.check_standby()
 
     def check_standby(self) -> None:
-        """Raise 57P03 if a standby is too old for the session to read data or definitions, or to miss a name."""
+        """Raise 57P03 if a standby is too stale for the session to rely on its data, catalog or failed lookups."""
         if not self._instance.standby:
             return
         level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
@@ -121,27 +123,27 @@ class StaleReading:
         if level == "strong" or (age_us_max is not None and age_us > age_us_max):
             raise ConsensusError(
                 f"this node cannot reach a majority of the cluster, which a {level} read needs",
-                detail="" if level == "strong" else "What it holds is older than replication.max_staleness_ms.",
-                hint=f"SET {LEVEL} = 'eventual' reads what this node holds, as it was {age_us / 1e6:.1f} seconds ago.",
+                detail="" if level == "strong" else "Its data is older than replication.max_staleness_ms.",
+                hint=f"SET {LEVEL} = 'eventual' reads this node's data as it was {age_us / 1e6:.1f} seconds ago.",
             )
 
     def is_recent(self) -> bool:
-        """Whether a follower's catalog is within the session's staleness, or is the one that its transaction keeps."""
+        """Whether a follower's catalog is within the session's staleness bound, or is pinned by its transaction."""
         return not self._instance.standby and (self.schema is not None or self._store.ready(self._age_us_max()))
 
     async def wait_recent(self) -> None:
-        """Return when the session may read the catalog. Raises: 57P03."""
+        """Wait until the catalog is recent enough for the session. Raises: 57P03."""
         if self._instance.standby:
             self.check_standby()
         else:
             await self._wait()
 
     def try_ready(self) -> bool:
-        """Whether a read of one key may be answered outside a transaction, at the present closed timestamp."""
+        """Whether a single-key read may run outside a transaction, at the current closed timestamp."""
         return not self._instance.standby and self._store.ready(self._age_us_max())
 
     def _newest(self) -> CatalogStore:
-        """The newest catalog of this process. While the node serves, it has all DDL that was acknowledged."""
+        """Return this process's latest catalog. While the node is serving, it includes all acknowledged DDL."""
         newest = self._instance.catalog
         for instance in self._instance.neighbours():
             if instance.catalog.position > newest.position:
@@ -149,19 +151,22 @@ class StaleReading:
         return newest
 
     def has_news(self) -> bool:
-        """Whether this process has learned of DDL since the last call."""
+        """Whether this process has received new DDL since the last call."""
         seen, self._newest_seen = self._newest_seen, self._newest().defined
         return seen != self._newest_seen
 
     def present(self) -> CatalogSnapshot | None:
-        """The newest catalog, unless the session is bound to it. If its database is gone, another one has the roles."""
+        """Return the latest catalog, or None if the session is already bound against it.
+
+        If the session's database was dropped, another database's catalog is returned, for its roles.
+        """
         newest = self._newest()
         if newest.defined <= (self._instance.catalog.position if self.schema is None else self._position_at_timestamp):
             return None
         return newest.snapshot_of(self._catalog().database.id) or newest.of_roles()
 
     def refusal(self, prepared: Prepared) -> QueryError | None:
-        """The error for a statement that its timestamp allows, but the present rights do not."""
+        """Return the error for a statement that is allowed at its timestamp but not by the current privileges."""
         present = self.present()
         if present is None:
             return None
@@ -180,7 +185,7 @@ class StaleReading:
     async def begin_statement(
         self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
     ) -> Prepared:
-        """Take the statement's timestamp, and return the statement as bound to the catalog of that timestamp.
+        """Take the statement's timestamp, and return the statement bound against the catalog at that timestamp.
 
         Raises: 57P03 if no closed timestamp is recent enough for the session, and 42501.
         """
@@ -192,11 +197,12 @@ class StaleReading:
             return self._allowed(refreshed(prepared))
         transaction.begin_statement()
         self.schema = None
-        if not self._instance.standby:  # nothing newer will come, and `check` has looked at the age
+        if not self._instance.standby:  # a standby receives nothing newer, and `check` has checked the age
             await self._wait()
-            if self.refusal(refreshed(prepared)) is not None:  # the newer definitions may allow it in their own way
+            # It may be allowed once bound against the newer definitions.
+            if self.refusal(refreshed(prepared)) is not None:
                 await self._store.wait_ready(self._age_us_max(), self._newest().changed)
-        # Nothing below really waits, so the timestamp and the catalog are of the same moment.
+        # Nothing below actually suspends, so the timestamp and the catalog are consistent with each other.
         prepared = self._allowed(refreshed(prepared))
         await transaction.read_timestamp()
         self._catalog_at_timestamp, self._position_at_timestamp = self._catalog(), self._instance.catalog.position
@@ -211,18 +217,18 @@ class StaleReading:
         return prepared
 
     async def _wait(self) -> None:
-        """Wait for a closed timestamp that is recent enough. Raises: 57P03 if none comes."""
+        """Wait for a closed timestamp that is recent enough. Raises: 57P03 on timeout."""
         if await self._store.wait_ready(self._age_us_max()):
             return
         if not self._store.whole:
             raise ConsensusError(
-                "this node does not hold all shards any more",
-                hint="Connect again: another node answers.",
+                "this node no longer holds all shards",
+                hint="Reconnect to be served by another node.",
             )
         raise ConsensusError(
-            "what this node can read is older than replication.max_staleness_ms",
+            "this node's data is older than replication.max_staleness_ms",
             detail=f"It is {self._store.age_us / 1e6:.1f} seconds old.",
-            hint=f"SET {LEVEL} = 'eventual' reads it all the same. Connect again to be served by another node.",
+            hint=f"SET {LEVEL} = 'eventual' reads it anyway. Reconnect to be served by another node.",
         )
 
     def stream(self, batches: AsyncGenerator[list[Row]]) -> Stream:
@@ -235,6 +241,6 @@ class StaleReading:
         return stream
 
     def ended(self) -> None:
-        """Forget the catalog and the streams of a transaction that has ended."""
+        """Release the catalog and the streams of a transaction that has ended."""
         self.schema = self._catalog_at_timestamp = None
         self._streams.clear()

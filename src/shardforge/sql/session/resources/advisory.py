@@ -1,9 +1,9 @@
-"""A session's advisory locks, which are locks on numbers that the application chooses.
+"""Manages a session's advisory locks, which are locks on numbers chosen by the application.
 
-A lock belongs to the session until it is unlocked, or to the transaction until that ends. The session's locks are
-counted, and survive a rollback. The transaction's are not counted, and ROLLBACK TO releases those taken since the
-savepoint. The controller's table (`shared.advisory_table`) knows only the session as the holder of both kinds, so they
-never conflict with each other.
+A session-level lock is held until it is unlocked. It is reference counted and survives a rollback. A transaction-level
+lock is held until the transaction ends. It is not counted, and ROLLBACK TO releases those acquired since the savepoint.
+The controller's lock table (`shared.advisory_table`) records the session as the holder of both kinds, so they never
+conflict with each other.
 
 Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 """
@@ -35,32 +35,32 @@ class SessionLocks:
         self._client = session.instance.advisory
         self._held = session.advisory_holds
         self.transactional: list[tuple[bytes, bool]] = []
-        """The transaction's locks, as (key, shared), in the order in which they were taken."""
+        """The transaction-level locks, as (key, shared), in acquisition order."""
         self.journal: list[tuple[bytes, bool, int]] = []
-        """How the session's own counts have changed in this transaction, as (key, shared, by how much)."""
+        """The changes to session-level hold counts in this transaction, as (key, shared, delta)."""
         self._requested_key: bytes | None = None
-        """The key that the session is asking the controller for at this moment."""
+        """The key that the session is currently requesting from the controller."""
         self._keepers = 0
-        """How many calls of `keep` are still in force."""
+        """The number of outstanding calls of `keep`."""
         self._delayed: dict[bytes, None] = {}
-        """The keys whose release the table has not been told yet, because of `keep` or of an open request."""
+        """Keys whose release has not been sent to the lock table yet, because of `keep` or an in-flight request."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether it holds no lock, and no work in the background delays its releases."""
+        """Whether the session holds no lock, and no background work is delaying its releases."""
         return not self._held and not self._keepers
 
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
 
-    # ---- taking ----------------------------------------------------------------------------------
+    # ---- acquiring -------------------------------------------------------------------------------
 
     def acquire(self, number: tuple[int, int, int], *, shared: bool, transactional: bool, waits: bool) -> bool:
-        """Take a lock from inside an expression, or only try it. `number` is (classid, objid, objsubid).
+        """Acquire a lock from inside an expression, or only try to. `number` is (classid, objid, objsubid).
 
-        Raises: 53200; 40P01, 55P03 as row locks do; 57P03 without a controller.
+        Raises: 53200; 40P01 and 55P03 as for row locks; 57P03 if there is no controller.
         """
-        if self._session.instance.standby:  # its client has not asked for a follower, whose locks are local
+        if self._session.instance.standby:  # locks are local only if the client explicitly asked for a follower
             raise ConsensusError(
                 "this node cannot reach a majority of the cluster, which an advisory lock needs",
                 hint="Connect to another node.",
@@ -74,7 +74,7 @@ class SessionLocks:
         return granted
 
     async def _ask(self, key: bytes, *, shared: bool, transactional: bool, waits: bool) -> bool:
-        """Ask the controller for a lock that could not be granted at once."""
+        """Request a lock from the controller, when it could not be granted immediately."""
         session, client, strength = self._session, self._client, _STRENGTHS[shared]
         self._requested_key = key
         try:
@@ -91,7 +91,7 @@ class SessionLocks:
             self._release_delayed()
 
     def _note(self, key: bytes, *, shared: bool, transactional: bool) -> None:
-        """Record a lock that was granted, as the transaction's or as the session's."""
+        """Record a granted lock, at transaction or session level."""
         holds = self._held.get(key)
         if holds is None:
             holds = self._held[key] = AdvisoryHold()
@@ -106,7 +106,7 @@ class SessionLocks:
     # ---- releasing -------------------------------------------------------------------------------
 
     def release(self, number: tuple[int, int, int], *, shared: bool) -> bool:
-        """Release one count of a lock of the session. If it has none, warn the client and return False."""
+        """Release one hold of a session-level lock. If there is none, warn the client and return False."""
         key = self._key(number)
         holds = self._held.get(key)
         if holds is None or not holds.counts[shared]:
@@ -121,7 +121,7 @@ class SessionLocks:
         return True
 
     def take_back(self, first: int, last: int) -> None:
-        """Release the locks that a part of the journal has taken, because their statement has run again."""
+        """Release the locks acquired in a range of the journal, because their statement was retried."""
         taken: Counter[tuple[bytes, bool]] = Counter()
         for key, shared, change in self.journal[first:last]:
             taken[key, shared] += change
@@ -133,13 +133,13 @@ class SessionLocks:
                 self._relax(key, holds)
 
     def release_all(self) -> None:
-        """Release all locks of the session. The locks of its transaction stay."""
+        """Release all session-level locks. Transaction-level locks remain held."""
         if self._held:
             self._release_counted()
             self._await_controller()
 
     def _await_controller(self) -> None:
-        """Wait until the controller knows of the locks that were released."""
+        """Wait until the controller has processed the releases."""
         if self._client.unsettled() is not None:
             wait_here(self._client.settle())
 
@@ -150,11 +150,11 @@ class SessionLocks:
             self._relax(key, holds)
 
     def mark(self) -> int:
-        """Return the position that `rollback_to` takes for a savepoint made now."""
+        """Return a savepoint position for `rollback_to`."""
         return len(self.transactional)
 
     async def rollback_to(self, mark: int) -> None:
-        """Release the transaction's locks since a mark, or all for 0. They are released even if this is cancelled."""
+        """Release the transaction-level locks acquired since a mark (0 for all), even if this call is cancelled."""
         if len(self.transactional) <= mark:
             return
         try:
@@ -173,17 +173,17 @@ class SessionLocks:
             self._relax(key, holds)
 
     async def leave(self) -> None:
-        """Release the locks of a session that ends. Its transaction has ended before."""
+        """Release the locks of a session that is ending. Its transaction must have ended already."""
         try:
             await run_preemptible(self._release_counted)
-        finally:  # the rest is released also after a cancellation
+        finally:  # release the rest even after a cancellation
             self._release_counted()
 
     def keep(self) -> Callable[[], None]:
-        """Delay every release of the session's locks until the returned function is called.
+        """Delay all releases of the session's locks until the returned function is called.
 
-        The next holder of a lock must see the result of what goes on in the background: an undecided commit, or the
-        drop of temporary tables.
+        The next holder of a lock must see the result of work that is still running in the background: an undecided
+        commit, or the dropping of temporary tables.
         """
         self._keepers += 1
         return self._end_keeping
@@ -198,13 +198,13 @@ class SessionLocks:
             self._relax(key, self._held.get(key) or AdvisoryHold())
 
     def _relax(self, key: bytes, holds: AdvisoryHold) -> None:
-        """Weaken or release a lock in the controller's table, to match what the session still holds."""
+        """Downgrade or release a lock in the controller's table, to match what the session still holds."""
         if holds.holds(shared=False):
             return
         shared = holds.holds(shared=True)
         if not shared:
             self._held.pop(key, None)
-        if self._keepers or key == self._requested_key:  # to release that key now would withdraw the open request
+        if self._keepers or key == self._requested_key:  # releasing it now would withdraw the in-flight request
             self._delayed[key] = None
         else:
             self._client.set_back(self._number, key, LockStrength.SHARE if shared else None)

@@ -1,7 +1,8 @@
-"""A session's large objects: the functions lo_*, and the descriptors that they open.
+"""Implements the large object functions (lo_*), and manages the descriptors that a session opens.
 
-A descriptor is closed when its transaction ends, and ROLLBACK TO closes those that were opened since the savepoint.
-A descriptor that only reads sees the object as it was when it was opened.
+A descriptor is closed when its transaction ends, and ROLLBACK TO closes those opened since the savepoint. A read-only
+descriptor sees the object as it was when the descriptor was opened.
+
 Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c, src/backend/storage/large_object/inv_api.c.
 """
 
@@ -40,7 +41,7 @@ READS: Final = 0x40000
 """INV_WRITE and INV_READ, the modes of lo_open."""
 SIZE_MAX: Final = (2**31 - 1) * PAGE
 VALUE_MAX: Final = (1 << 30) - 5
-"""The longest value of type bytea."""
+"""The maximum length of a bytea value."""
 
 
 @dataclass(slots=True)
@@ -50,31 +51,31 @@ class _Descriptor:
     oid: int
     writes: bool
     view: ReadView
-    """The snapshot that it reads. A descriptor that writes uses the snapshot of each statement."""
+    """The snapshot that it reads. A writable descriptor uses each statement's snapshot."""
     position: int = 0
 
 
 class LargeObjects:
-    """The large objects as one session works with them."""
+    """One session's access to large objects."""
 
     def __init__(self, session: SessionState) -> None:
         self._session = session
         self._known: LargeObjectStore | None = None
         self.opened: dict[int, _Descriptor] = {}
 
-    # ---- where they are --------------------------------------------------------------------------
+    # ---- storage ---------------------------------------------------------------------------------
 
     @property
     def _access(self) -> Access | None:
-        """The rights of the user, or None if nothing limits the user."""
+        """The user's privileges, or None if the user is unrestricted."""
         session = self._session
         return None if session.settings.show("lo_compat_privileges") == "on" else session.access
 
     async def store(self, mode: TableLockMode) -> LargeObjectStore:
-        """Lock the two tables of the database's large objects, and return their store. They are made on first use."""
+        """Lock the database's two large object tables, creating them on first use, and return their store."""
         session = self._session
         if session.stale is not None:
-            raise unsupported("large objects on a node that only reads old data")
+            raise unsupported("large objects in a session with stale reads")
         await session.check_rows()
         while (tables := tables_of(session.catalog)) is None:
             await self._make_tables()
@@ -88,14 +89,14 @@ class LargeObjects:
         return self._known
 
     async def _make_tables(self) -> None:
-        """Make the two tables in a transaction of their own, so that they stay if the session's is rolled back."""
+        """Create the two tables in a separate transaction, so that they survive a rollback of the session's."""
         session, catalog = self._session, self._session.instance.catalog
         owner = LockOwner()
         await catalog.locks.acquire(owner, PG_TOAST, TableLockMode.ACCESS_EXCLUSIVE)
         try:
             current = catalog.current(session.database)
             if tables_of(current) is not None:
-                return  # another session was faster
+                return  # another session created them first
             tables: LargeObjectTables = new_tables([await catalog.new_oid() for _ in range(OIDS_NEEDED)])
             changes = [Change("relation", current.database.id, table.id, table) for table in tables]
             transaction = session.coordinator.begin(Isolation.READ_COMMITTED)
@@ -113,14 +114,14 @@ class LargeObjects:
         return self._session.transaction()
 
     async def _readable(self, store: LargeObjectStore, oid: int) -> LargeObject:
-        """Return an object that the user may read. The past takes the right of both times. Raises: 42704, 42501."""
+        """Return an object that the user may read, at both times for a historical read. Raises: 42704, 42501."""
         session, transaction = self._session, self._transaction()
         found = await store.find(transaction, oid)
         found.require(self._access, "r")
         if transaction.names_past and session.settings.show("lo_compat_privileges") != "on":
             ((await store.newest(session.coordinator, oid)) or found).require(self._access, "r")
             past = await session.past_catalog()
-            if past is not None:  # no definer lends its rights: the user's own count
+            if past is not None:  # only the user's own privileges count, not a definer's
                 found.require(access_of(past, require_role(session.reader(), past)), "r")
         return found
 
@@ -135,7 +136,7 @@ class LargeObjects:
     # ---- objects ---------------------------------------------------------------------------------
 
     async def create(self, oid: int) -> int:
-        """Make an empty object and return its oid. For oid 0 a new one is chosen. Raises: 23505."""
+        """Create an empty object and return its oid. If `oid` is 0, a new one is allocated. Raises: 23505."""
         session, transaction = self._session, self._transaction()
         store = await self.store(TableLockMode.ROW_EXCLUSIVE)
         wanted = oid or await session.instance.catalog.new_oid()
@@ -187,13 +188,13 @@ class LargeObjects:
         return ""
 
     async def has_privilege(self, role: str | int, oid: int, rights: str) -> bool | None:
-        """Whether a role has one of the rights; None if there is no such object. Raises: 22023, 42704."""
+        """Whether a role has any of the privileges, or None if there is no such object. Raises: 22023, 42704."""
         session, store = self._session, await self.store(TableLockMode.ACCESS_SHARE)
         has = has_large_object_privilege(session.catalog, role, await store.get(self._transaction(), oid), rights)
         return None if has is None else has or session.settings.show("lo_compat_privileges") == "on"
 
     async def from_bytes(self, oid: int, data: bytes) -> int:
-        """Make an object that holds the data."""
+        """Create an object that contains the data."""
         made = await self.create(oid)
         await self._write(await self.store(TableLockMode.ROW_EXCLUSIVE), made, 0, data)
         return made
@@ -273,7 +274,7 @@ class LargeObjects:
         return self._find(number).position
 
     async def truncate(self, number: int, length: int) -> int:
-        """Cut or extend the object. Raises: 42704, 55000, 22023."""
+        """Truncate or extend the object. Raises: 42704, 55000, 22023."""
         opened = self._find(number, writes=True)
         if not 0 <= length <= SIZE_MAX:
             raise QueryError(f"invalid large object truncation target: {length}", "22023")

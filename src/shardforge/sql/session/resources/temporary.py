@@ -1,7 +1,7 @@
-"""A session's temporary objects, which lie in a schema of its own and are dropped when the session ends.
+"""Manages a session's temporary objects, which live in a per-session schema and are dropped when it ends.
 
-The session does not wait for the drop: another session does it in the background. The controller drops the schemas that
-the sessions of a dead process have left.
+The session does not wait for the drop, which an internal session performs in the background. The controller drops the
+schemas left behind by the sessions of a dead process.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from shardforge.txn.store import Store
 
 TRIES: Final = 10
 PAUSE_SECONDS: Final = 1.0
-"""The pause between two tries to drop a schema. It is longer than most elections take."""
+"""Interval between attempts to drop a schema. It is longer than most leader elections take."""
 UNLOCK_SECONDS: Final = 5.0
-"""The longest time for which an ended session's advisory locks wait for the drop.
+"""Maximum time for which an ended session's advisory locks stay held while waiting for the drop.
 
-The drop may itself wait for a session that waits for these locks, and the search for deadlocks cannot see that.
+The drop may itself be waiting for a session that waits for these locks, which deadlock detection cannot see.
 """
 
 log = logging.getLogger("shardforge.catalog")
 
 
 class Dropper(Protocol):
-    """A session of the server's own, which drops the schema of one that has ended."""
+    """An internal session that drops the temporary schema of a session that has ended."""
 
     def serve_upkeep(self) -> None: ...
     async def execute(self, text: str) -> object: ...
@@ -59,7 +59,7 @@ def oid_of(session: SessionState, *, committed: bool) -> int:
 
 @contextmanager
 def silently(session: SessionState) -> Iterator[None]:
-    """Drop the session's notices meanwhile. PostgreSQL does not report what goes with a temporary object."""
+    """Suppress the session's notices. PostgreSQL does not report what is dropped along with a temporary object."""
     before, session.muted = session.muted, True
     try:
         yield
@@ -71,12 +71,12 @@ async def discard(session: SessionState, execute: Callable[[str], Awaitable[obje
     """Run DISCARD TEMP: drop the temporary objects in the session's transaction."""
     name = schema_of(session)
     if name:
-        with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # the schema's owner
+        with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # its owner
             await execute(f"DROP SCHEMA {name} CASCADE")
 
 
 def drop_in_background(session: SessionState, new_session: Callable[..., Dropper]) -> asyncio.Task[None] | None:
-    """Have a new session drop the temporary objects of a session that has ended, if it has any."""
+    """Drop an ended session's temporary objects, if it has any, in a new background session."""
     name = schema_of(session)
     if not name:
         return None
@@ -85,7 +85,7 @@ def drop_in_background(session: SessionState, new_session: Callable[..., Dropper
 
 
 async def unlock_after(dropping: asyncio.Task[None] | None, unlock: Callable[[], None]) -> None:
-    """Free the advisory locks of an ended session once its temporary objects are gone."""
+    """Release the advisory locks of an ended session once its temporary objects have been dropped."""
     try:
         if dropping is not None:
             await asyncio.wait({dropping}, timeout=UNLOCK_SECONDS)
@@ -99,9 +99,10 @@ async def _drop_own(session: SessionState, new_session: Callable[..., Dropper], 
 
 
 def look_after_orphans(instance: Instance, store: Store, new_session: Callable[..., Dropper]) -> None:
-    """Deal with the temporary schemas that dead processes have left.
+    """Clean up the temporary schemas that dead processes have left behind.
 
-    No new session gets a process id that names one of them. They are dropped while this process is the controller.
+    Their process ids are reserved, so that no new session gets one. The schemas are dropped while this process is the
+    controller.
     """
     peers, died = instance.catalog.peers, asyncio.Event()
     instance.process_ids.reserved.update(schema.temporary_session for _, schema in _all_schemas(instance))
@@ -128,7 +129,7 @@ def _all_schemas(instance: Instance) -> list[tuple[str, Schema]]:
 
 
 async def _drop(instance: Instance, new_session: Callable[..., Dropper], database: str, name: str) -> bool:
-    """Drop an ended session's schema in a new session of its owner, the first superuser. Return whether it is gone."""
+    """Drop an ended session's schema as its owner, the bootstrap superuser. Returns whether it is gone."""
     failure: DatabaseError | None = None
     for _ in range(TRIES):
         if instance.catalog.database_named(database) is None:
@@ -146,7 +147,7 @@ async def _drop(instance: Instance, new_session: Callable[..., Dropper], databas
         finally:
             await session.close()
             if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise asyncio.CancelledError  # a cancelled commit returns its outcome, and does not raise this
+                raise asyncio.CancelledError  # a cancelled commit returns its outcome instead of raising
         await instance.clock.sleep(PAUSE_SECONDS)
-    log.warning("the temporary tables of a session that has ended stay for now: %s", failure)
+    log.warning("could not drop the temporary tables of an ended session: %s", failure)
     return False

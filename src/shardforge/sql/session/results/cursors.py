@@ -1,4 +1,4 @@
-"""Cursors, from which a client fetches a few rows at a time. Both DECLARE and named portals make them."""
+"""Implements cursors, from which a client fetches rows incrementally. DECLARE and named portals both use them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardforge.sql.session.results.outcome import Batches, Outcome, Row
 
 
 class RowSource:
-    """A forward-only stream of rows that can be read in any portions."""
+    """A forward-only stream of rows that can be read in portions of any size."""
 
     def __init__(self, columns: tuple[OutputColumn, ...], batches: AsyncIterator[list[Row]]) -> None:
         self.columns = columns
@@ -31,7 +31,7 @@ class RowSource:
         self.exhausted = False
 
     async def begin(self) -> None:
-        """Read the first batch ahead. An error is kept for the first fetch."""
+        """Prefetch the first batch. An error is deferred until the first fetch."""
         try:
             first = await anext(self._batches, None)
         except DatabaseError as error:
@@ -40,7 +40,7 @@ class RowSource:
             self._batch = first or []
 
     async def some(self, most: int) -> list[Row]:
-        """Return up to `most` rows, all from one batch. Return no rows only at the end."""
+        """Return up to `most` rows, all from one batch. An empty result means the end of the stream."""
         if self._failure is not None:
             raise self._failure
         while self._at == len(self._batch) and not self.exhausted:
@@ -57,11 +57,11 @@ class RowSource:
 
 
 class Cursor:
-    """A cursor of DECLARE, or a named portal. FETCH and the protocol's Execute each go on where the other stopped.
+    """A DECLARE cursor or a named portal. FETCH and the protocol's Execute share one position.
 
-    A scrollable or held cursor keeps the rows that it has fetched. `position` is the number of the current row,
-    counted from 1. It is 0 before the first row, and one more than the number of rows after the last. A move may return
-    its rows as a `Stretch`, so the caller reads them with `batches_of` or drops them with `let_go`.
+    A scrollable or held cursor retains the rows that it has fetched. `position` is the number of the current row,
+    counted from 1. It is 0 before the first row, and the row count plus one after the last. A move may return its rows
+    as a `Stretch`, so the caller must read them with `batches_of` or release them with `let_go`.
     """
 
     def __init__(
@@ -81,22 +81,22 @@ class Cursor:
         self.statement = statement
         self.hold = hold
         self.binary = binary
-        """Whether FETCH in a simple query gives binary values. In the extended protocol, Bind decides."""
+        """Whether FETCH in a simple query returns binary values. In the extended protocol, Bind decides."""
         self.survives = False
-        """Whether it was committed WITH HOLD. It then has all its rows, and outlives later rollbacks too."""
+        """Whether it was committed WITH HOLD. It is then fully materialized, and survives later rollbacks."""
         self.scroll = scroll
         self._source = source
         self._width = len(self.columns) if self.places else None
         self._rows = HeldRows(open_account)
         self._passed = 0
-        """The number of rows that came before `_rows`, and are not kept."""
+        """The number of rows that precede `_rows` and have been discarded."""
         self._known = 0
-        """The number of rows that the source has given."""
+        """The number of rows read from the source so far."""
         self.position = 0
         self._failed = False
 
     def adopt(self, rows: HeldRows) -> None:
-        """Use these rows as the whole result, in place of the rows of the source."""
+        """Use these rows as the whole result, instead of reading from the source."""
         self._rows, self._known = rows, len(rows)
 
     async def materialize(self) -> None:
@@ -120,7 +120,7 @@ class Cursor:
         self._known = known
 
     def _move_over(self, numbers: range, position: int) -> Sequence[Row]:
-        """Move to `position`, and return the kept rows with these numbers, which the move passes over."""
+        """Move to `position`, and return the retained rows with these numbers, which the move passes over."""
         offset = self._passed + 1
         places = range(numbers.start - offset, numbers.stop - offset, numbers.step)
         if self.places:
@@ -132,7 +132,7 @@ class Cursor:
         return rows
 
     def _forget(self) -> None:
-        """Drop the kept rows."""
+        """Discard the retained rows."""
         self._rows.close()
         self._rows, self._passed = HeldRows(self._rows.open_account), self._known
 
@@ -150,7 +150,7 @@ class Cursor:
         self._passed, self.position = self._known, min(last, self._known + 1)
 
     async def forward(self, count: int | None) -> Sequence[Row]:
-        """Return the next `count` rows, or all the rest for None. An error of the query is raised before any row."""
+        """Return the next `count` rows, or all remaining rows for None. A query error is raised before any row."""
         last = self._last_of(count)
         if self._keeps_nothing and last - self.position <= BATCH_ROWS:
             rows: list[Row] = []
@@ -204,7 +204,7 @@ class Cursor:
 
 
 def counted(rows: Sequence[Row]) -> int:
-    """Drop the rows that a MOVE has passed, and return their number."""
+    """Release the rows that a MOVE has skipped, and return their number."""
     let_go(rows)
     return len(rows)
 
@@ -214,7 +214,7 @@ def fetched(columns: tuple[OutputColumn, ...], rows: Sequence[Row]) -> Outcome:
     tag = f"FETCH {len(rows)}"
     if isinstance(rows, list):
         return Outcome(tag, columns, rows=rows)
-    assert isinstance(rows, Stretch), "a cursor gives one or the other"
+    assert isinstance(rows, Stretch), "a cursor returns a list or a Stretch"
     return Outcome(tag, columns, batches=_batches_of_stretch(rows), is_counted=True)
 
 
@@ -225,7 +225,7 @@ async def _batches_of_stretch(rows: Stretch) -> AsyncIterator[list[Row]]:
 
 
 async def close_cursors(cursors: dict[str, Cursor]) -> None:
-    """Close all cursors, also the held ones."""
+    """Close all cursors, including held ones."""
     for cursor in cursors.values():
         await cursor.close()
     cursors.clear()
@@ -241,7 +241,7 @@ async def end_cursors(cursors: dict[str, Cursor], *, committed: bool) -> None:
 
 
 async def later(run: Callable[[], Awaitable[Outcome]]) -> AsyncIterator[list[Row]]:
-    """Yield the rows of a statement, which runs only when the first of them are asked for."""
+    """Yield the rows of a statement, running it only when the first batch is requested."""
     outcome = await run()
     batches = outcome.batches or once(outcome.rows or [])
     try:
@@ -257,7 +257,7 @@ async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:
 
 
 async def spooled(outcome: Outcome, spools: Spools) -> Sequence[Row]:
-    """Collect all rows of an outcome, in files if they are many. Raises the errors of the statement and of `spools`."""
+    """Collect all rows of an outcome, spilling to files if needed. Raises the statement's and `spools`' errors."""
     batches = outcome.batches
     if batches is None:
         return outcome.rows or []
@@ -271,7 +271,7 @@ async def spooled(outcome: Outcome, spools: Spools) -> Sequence[Row]:
 
 
 def returned(tag: str, columns: tuple[OutputColumn, ...] | None, count: int, rows: Sequence[Row]) -> Outcome:
-    """Return the outcome of a change. Many rows of RETURNING come in batches, so that others can run between them."""
+    """Return the outcome of a DML statement. A large RETURNING result is batched, so that other tasks can run."""
     if columns is not None and len(rows) > BATCH_ROWS:
         return Outcome(f"{tag} {count}", columns, batches=_in_batches(rows), is_counted=True)
     return Outcome(f"{tag} {count}", columns, rows=None if columns is None else list(rows))
@@ -283,7 +283,7 @@ async def _in_batches(rows: Sequence[Row]) -> AsyncIterator[list[Row]]:
 
 
 def cursor_over(name: str, found: Rows, scroll: bool, open_account: Callable[[], Account]) -> Cursor:
-    """Make a cursor over the rows of a statement in a routine."""
+    """Create a cursor over the rows of a statement in a routine."""
     held = found.rows if isinstance(found.rows, HeldRows) else None
     source = RowSource(found.columns, found.later or once(list(found.rows) if held is None else []))
     cursor = Cursor(name, source, open_account, scroll=scroll, hold=False, statement="")

@@ -1,4 +1,4 @@
-"""The outcome of a statement: rows to send, a command tag, or a COPY stream."""
+"""Defines the outcome of a statement: rows to send, a command tag, or a COPY stream."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ FEW_ROWS: Final = {
     "delete": ("DELETE 0", "DELETE 1"),
     "merge": ("MERGE 0", "MERGE 1"),
 }
-"""The command tags for no row and for one row, by the kind of statement. They are made once, not for each statement."""
+"""Precomputed command tags for zero rows and for one row, by statement kind."""
 
 
 class CopyIn(Protocol):
-    """A running COPY ... FROM STDIN. The connection feeds it with what the client sends."""
+    """A running COPY ... FROM STDIN. The connection feeds it the data that the client sends."""
 
     columns: int
     binary: bool
 
     @property
     def rows(self) -> int:
-        """How many rows have arrived so far."""
+        """The number of rows received so far."""
         ...
 
     async def feed(self, data: bytes) -> None:
-        """Take the next piece of the stream."""
+        """Consume the next piece of the stream."""
         ...
 
     async def finish(self) -> str:
-        """Write what is left after the last piece, and return the command tag."""
+        """Write any remaining data after the last piece, and return the command tag."""
         ...
 
     async def close(self) -> None:
-        """Free what the COPY holds, whether it has finished or was given up."""
+        """Release the COPY's resources, whether it finished or was aborted."""
         ...
 
 
@@ -71,10 +71,10 @@ class Batches:
 
     async def __anext__(self) -> Any:
         batch = await self._source.__anext__()
-        return unpacked(batch) if isinstance(batch, list) else batch  # COPY may have asked for Arrow's batches
+        return unpacked(batch) if isinstance(batch, list) else batch  # COPY may have requested Arrow batches
 
     async def aclose(self) -> None:
-        """Close the source, because no more rows will be taken."""
+        """Close the source, because no more rows will be fetched."""
         close = getattr(self._source, "aclose", None)
         if close is not None:
             await close()
@@ -83,8 +83,8 @@ class Batches:
 class Outcome:
     """The result of one statement. At most one of `rows`, `batches`, `copy_in` and `copy_out` is set.
 
-    `rows` holds a whole result. `batches` yields a result that is still being computed, and its reader then calls
-    `complete` to get the tag. Both give unpacked values. A server that can send packed rows (`storage.rows.packing`)
+    `rows` holds a complete result. `batches` yields a result that is still being computed, after which the reader calls
+    `complete` to get the tag. Both return unpacked values. A server that can send packed rows (`storage.rows.packing`)
     reads `packed_rows` and `packed_batches` instead.
     """
 
@@ -113,23 +113,23 @@ class Outcome:
 
     @property
     def waits(self) -> bool:
-        """Always False. A caller tells an outcome from a `Parked` statement by this property."""
+        """Always False. Callers use this property to distinguish an outcome from a `Parked` statement."""
         return False
 
     @property
     def rows(self) -> list[Row] | None:
-        """All rows, as values."""
+        """All rows, unpacked."""
         if self.packed_rows:
             self.packed_rows = unpacked(self.packed_rows)
         return self.packed_rows
 
     @property
     def batches(self) -> Batches | None:
-        """The rows to come, as values."""
+        """The remaining batches of rows, unpacked."""
         return None if self.packed_batches is None else Batches(self.packed_batches)
 
     async def discard(self) -> None:
-        """Free what the statement holds, because its outcome will not reach the client."""
+        """Release the statement's resources, because its outcome will not be sent to the client."""
         if self.copy_in is not None:
             await self.copy_in.close()
         if self.packed_batches is not None:
@@ -141,17 +141,17 @@ class Outcome:
 
 
 def typed_columns(types: dict[str, int]) -> tuple[OutputColumn, ...]:
-    """Return the result columns of a command, given the type of each by its name."""
+    """Build the result columns of a command from a mapping of names to types."""
     return tuple([OutputColumn(ColumnId(-1 - place), name, types[name]) for place, name in enumerate(types)])
 
 
 def text_columns(*names: str) -> tuple[OutputColumn, ...]:
-    """Return the result columns of a command that all have the type text."""
+    """Build the result columns of a command whose columns are all of type text."""
     return typed_columns(dict.fromkeys(names, oids.TEXT))
 
 
 def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
-    """Return the outcome of a short query, or None if it has declined and `rows` is None."""
+    """Return the outcome of a short query, or None if it declined (`rows` is None)."""
     if rows is None:
         return None
     count = len(rows)
@@ -159,5 +159,5 @@ def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -
 
 
 def changed_one(kind: str, columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
-    """Return the outcome of a change of at most one row, or None if it has declined and `rows` is None."""
+    """Return the outcome of a write of at most one row, or None if it declined (`rows` is None)."""
     return None if rows is None else Outcome(FEW_ROWS[kind][len(rows)], columns, None if columns is None else rows)

@@ -1,10 +1,15 @@
-"""A statement that waits for one call. A coroutine that waited for it would more than double the statement's cost.
+"""Defines the *parked* statement, which waits for one call and then continues from a callback.
 
-    begin(waiter) -> the answer comes -> waiter() -> resume()       a connection, without a future
-    await wait()                                                    everybody else
+Waiting in a coroutine would more than double the cost of such a statement. There are two ways to drive one:
 
-`wait` also takes over at any step of the first way. So errors, cancels and the end of a session have one way only.
-Invariant: a statement that has begun ends by an outcome of `resume`, or by `wait`. Before that it may be dropped.
+    begin(waiter) -> response arrives -> waiter() -> resume()       a connection, without a future
+    await wait()                                                    all other callers
+
+`wait` can also take over at any step of the first sequence, so errors, cancellation and session termination all have a
+single code path.
+
+Invariant: once a statement has begun, it must be completed by `resume` returning an outcome, or by `wait`. Before it
+has begun, it may simply be dropped.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ from shardforge.sql.session.results.outcome import Outcome
 
 
 class Parked(ABC):
-    """What `Session.try_run` returns in place of an outcome."""
+    """A statement that is waiting for a call. `Session.try_run` returns it instead of an outcome."""
 
     def __init__(self) -> None:
         self.is_sent = False
@@ -32,11 +37,11 @@ class Parked(ABC):
 
     @property
     def waits(self) -> bool:
-        """This tells it from an `Outcome`, where neither class is known."""
+        """Always True. Distinguishes it from an `Outcome` in code that imports neither class."""
         return True
 
     def begin(self, waiter: Callable[[], None] | None) -> None:
-        """Make the call. `waiter` runs when it has ended, which may be at once."""
+        """Send the call. `waiter` is invoked when it completes, possibly immediately."""
         self.is_sent, self._waiter = True, waiter
         try:
             self.send()
@@ -46,34 +51,34 @@ class Parked(ABC):
             self.wake(error)
 
     def resume(self) -> Outcome | None:
-        """Go on after the call, under `run_or_decline`. None, or an exception: it takes `wait`."""
+        """Continue after the call, under `run_or_decline`. If this returns None or raises, the caller must `wait`."""
         if self._failure is None:
             self._outcome = self.try_finish()
         return self._outcome
 
     async def wait(self) -> Outcome | None:
-        """The outcome. None: nothing was changed, and the statement has to run the ordinary way."""
+        """Return the outcome, or None if nothing was changed and the statement must take the general path."""
         self._waiter = None
         if not self.is_sent:
             self.begin(None)
         return await self.finish() if self._outcome is None else self._outcome
 
-    # ---- for the kinds of statements -------------------------------------------------------------
+    # ---- for subclasses --------------------------------------------------------------------------
 
     @abstractmethod
     def send(self) -> None:
-        """Make the call. Its reply ends with `wake`."""
+        """Send the call. The reply handler must end by calling `wake`."""
 
     @abstractmethod
     def give_up(self) -> None:
-        """The statement is cancelled before the reply."""
+        """Called when the statement is cancelled before the reply arrives."""
 
     @abstractmethod
     def try_finish(self) -> Outcome | None:
-        """The rest of the statement, if that needs no waiting. Unless it returns an outcome, it may run again."""
+        """Finish the statement if that needs no waiting. It may be called again unless it returns an outcome."""
 
     async def finish(self) -> Outcome | None:
-        """The rest of the statement, where it may wait; as `wait`."""
+        """Finish the statement, waiting if necessary. Returns the same as `wait`."""
         await self.answered()
         try:
             return run_or_decline(self.try_finish)
@@ -81,19 +86,19 @@ class Parked(ABC):
             return None
 
     def wake(self, failure: Exception | None = None) -> None:
-        """The call has ended. With a `failure`, so does the statement."""
+        """Mark the call as complete. A `failure` makes the statement fail."""
         waiter, self._waiter = self._waiter, None
         self._is_answered, self._failure = True, failure
         if waiter is not None:
             waiter()
 
     def break_off(self, failure: Exception) -> None:
-        """Its reply has ended on an internal error; see `replies.tell`."""
+        """Fail the statement because its reply handler raised an internal error. See `replies.tell`."""
         if not self._is_answered:
             self.wake(failure)
 
     async def answered(self) -> None:
-        """Return when the call has ended, or raise its failure."""
+        """Wait for the call to complete, and raise its failure, if any."""
         if not self._is_answered:
             woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiter = partial(settle, woken, None)

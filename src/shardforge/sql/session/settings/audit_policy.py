@@ -1,4 +1,4 @@
-"""The parameters of pgaudit, and what they ask of the audit log. PURE."""
+"""Declares the pgaudit parameters, and derives the audit policy from their values. PURE."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _values_in: Final = itemgetter(*DEFAULTS)
 
 
 class Policy(NamedTuple):
-    """The parameters of a session that is audited."""
+    """The audit settings of a session that is being audited."""
 
     classes: frozenset[str]
     role: str
@@ -59,18 +59,18 @@ class Policy(NamedTuple):
     log_statement_once: bool
     parameter_bytes_max: int
     client_severity: str
-    """The severity of the notices that repeat the lines. It is empty if the client gets none."""
+    """The severity of the notices that echo the audit lines to the client, or empty if none are sent."""
 
 
 def normalized(name: str, value: str) -> str:
-    """A value as SHOW gives it. Raises: ValueError, 22023."""
+    """Return a value in the form that SHOW displays. Raises: ValueError, 22023."""
     if name == LOG:
         classes_in(value)
     return typed_value(ROWS[name], value)
 
 
 def classes_in(value: str) -> frozenset[str]:
-    """The classes that a list such as "all, -misc" leaves, read from the left. Raises: ValueError."""
+    """Evaluate a class list such as "all, -misc" from left to right. Raises: ValueError."""
     classes: frozenset[str] = frozenset()
     for item in value.split(",") if value.strip(BLANKS) else ():
         word = item.strip(BLANKS).strip('"').lower()
@@ -82,11 +82,11 @@ def classes_in(value: str) -> frozenset[str]:
 
 
 def policy_of(values: Mapping[str, str]) -> Policy | None:
-    """What the normalized values of all parameters ask for. None means that the audit log is off."""
+    """Return the policy for the normalized values of all parameters, or None if auditing is off."""
     return None if values[LOG] == "none" and not values[AUDIT_ROLE] else _policy(_values_in(values))
 
 
-@lru_cache(maxsize=64)  # each call of a SECURITY DEFINER function asks again
+@lru_cache(maxsize=64)  # needed on every call of a SECURITY DEFINER function
 def _policy(values: tuple[str, ...]) -> Policy | None:
     given = {name.removeprefix("pgaudit."): value for name, value in zip(DEFAULTS, values, strict=True)}
     policy = Policy(

@@ -1,4 +1,4 @@
-"""The defaults that sessions take from the node's configuration and from ALTER SYSTEM."""
+"""Derives the parameter defaults of sessions from the node's configuration and from ALTER SYSTEM."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ KEY_NAMES: Final = {
     "log_disconnections": "monitoring.log_disconnections",
     "log_level": "monitoring.log_level",
 }
-"""Keys of the configuration, by the names that they have as parameters."""
+"""Maps parameter names to the corresponding configuration keys."""
 
 
 def defaults_of(live: LiveConfig) -> dict[str, str]:
-    """The values of parameters that neither a role nor its client has chosen."""
+    """Return the values that parameters have unless a role or client overrides them."""
     config = live.now
     return {
         **{name: shown_value(value_of(config, name)) for name in SHOWN_KEYS},
@@ -36,9 +36,9 @@ def defaults_of(live: LiveConfig) -> dict[str, str]:
     }
 
 
-@lru_cache(maxsize=8)  # each login asks, and the size of the cache is read from files
+@lru_cache(maxsize=8)  # needed on every login, and sizing the block cache reads files
 def _of_the_node(config: Config) -> dict[str, str]:
-    """What the configuration says, under PostgreSQL's names."""
+    """Return the node's configuration under PostgreSQL's parameter names."""
     cluster, security = config.cluster, config.security
     host, _, port = cluster.bind_address.rpartition(":")
     return {

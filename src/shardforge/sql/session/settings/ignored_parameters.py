@@ -1,7 +1,7 @@
-"""PostgreSQL's settings that say how it is to work, and not what it answers: planner, logs, vacuum, statistics.
+"""Declares PostgreSQL's parameters that tune it without changing results: planner, logging, vacuum, statistics.
 
-They are checked, kept and shown, and have no effect here.
-Values are PostgreSQL's own defaults, but for parallel workers.
+They are validated, stored and shown, but have no effect here. The defaults are PostgreSQL's, except for the parallel
+worker limits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The scope in which names are looked up, and the current user's rights there."""
+"""Defines a session's name resolution scope, together with the current user's privileges in it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 
 
 class Names:
-    """A snapshot of the catalog as one user sees it, with the search path and the user's rights."""
+    """A catalog snapshot as one user sees it, with the search path and the user's privileges."""
 
     __slots__ = (
         "access",
@@ -40,32 +40,32 @@ class Names:
         self.version: int = catalog.version
         self.settings_version = settings.meaning_version
         self.scope: tuple[object, ...] = (catalog.database.id, path, settings.binding)
-        """All that the meaning of a text depends on, except the objects in the catalog."""
+        """Everything that the meaning of a statement's text depends on, apart from the catalog objects."""
         self.held: object = None
-        """`Dependencies` that the extended protocol has found to hold in this scope, so they need no second check."""
+        """`Dependencies` that the extended protocol has already validated in this scope, to skip a second check."""
         self.path = path
-        """The schemas that are searched, in their order."""
+        """The schemas to search, in order."""
         self.bound_access = access
-        """The rights of the user in this catalog, or None if nothing limits the user."""
+        """The user's privileges in this catalog, or None if the user is unrestricted."""
         present = settings.present_catalog()
         if present is not None:
             access = at_both_times(catalog, access, access_of(present, settings.acting_role(present)))
         self.access = access
-        """The same, without those that were revoked since."""
+        """Like `bound_access`, minus the privileges that have been revoked since."""
         self.temporary = temporary
         """The session's temporary schema, once it has one."""
         self.shared: Names | None = None
-        """The same scope without the temporary schema, if that holds only relations.
+        """The same scope without the temporary schema, if that schema contains only relations.
 
-        Other sessions have this scope too.
+        Other sessions can have this scope too, and so can share its plans.
         """
 
 
 def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int, search_path: str | None = None) -> Names:
-    """Work out a session's scope from its settings, or with another `search_path`.
+    """Compute a session's scope from its settings, optionally with a different `search_path`.
 
-    The path is search_path with "$user" replaced, and without the schemas that the user may not use. The session's
-    temporary schema comes first, once it has one.
+    The effective path is search_path with "$user" replaced, and without the schemas that the user may not use. The
+    session's temporary schema, if it has one, comes first.
     """
     search_path = settings.search_path if search_path is None else search_path
     access = access_of(catalog, settings.acting_role(catalog))

@@ -1,4 +1,4 @@
-"""The values of run-time parameters by their type: switches, choices, and numbers with units and bounds.
+"""Parses and validates parameter values by type: booleans, enums, and numbers with units and bounds.
 
 Source: PostgreSQL 15, src/backend/utils/misc/guc.c (parse_and_validate_value, parse_int, _ShowOption).
 """
@@ -20,15 +20,15 @@ _NUMBER: Final = re.compile(
 )
 _OCTAL: Final = re.compile(r"[-+]?0\d+", re.ASCII)
 _OTHER_SPELLINGS: Final = {"debug": "debug2", "info": "info"}
-"""Levels of messages that are accepted, but not listed."""
+"""Message levels that are accepted but not listed."""
 
 
 class NoSwitchError(ValueError):
-    """A value is neither on nor off."""
+    """A value is not a valid boolean."""
 
 
 def switch(value: str) -> str:
-    """'on' or 'off', from any way to write a truth value. Raises: NoSwitchError."""
+    """Normalize any spelling of a boolean to 'on' or 'off'. Raises: NoSwitchError."""
     word = value.lower()
     if word in ("on", "1") or (word and ("true".startswith(word) or "yes".startswith(word))):
         return "on"
@@ -38,7 +38,7 @@ def switch(value: str) -> str:
 
 
 def typed_value(row: SettingRow, value: str) -> str:
-    """A value as SHOW gives it. Raises: ValueError for one that is not of the parameter's type, 22023 for its range."""
+    """Return a value as SHOW displays it. Raises: ValueError if it has the wrong type, 22023 if out of range."""
     if row.vartype == "bool":
         return switch(value)
     if row.vartype == "enum":
@@ -54,7 +54,7 @@ def typed_value(row: SettingRow, value: str) -> str:
 
 
 def without_unit(row: SettingRow, value: str) -> str:
-    """A value as pg_settings has it: a number counts the parameter's own unit."""
+    """Return a value as pg_settings displays it: a plain number in the parameter's base unit."""
     return _digits(_number(row, value)) if row.unit and _NUMBER.fullmatch(value) else value
 
 
@@ -69,14 +69,14 @@ def _choice(row: SettingRow, word: str) -> str:
 
 
 def _units(row: SettingRow) -> tuple[dict[str, int], int]:
-    """The units that a parameter takes, the largest first, and the size of its own."""
+    """Return the units that a parameter accepts, largest first, and the size of its base unit."""
     if row.unit in _TIME:
         return _TIME, _TIME[row.unit]
     return (_MEMORY, 8192 if row.unit == _BLOCK else _MEMORY[row.unit]) if row.unit else ({}, 1)
 
 
 def _number(row: SettingRow, value: str) -> float:
-    """A number in the parameter's own unit; an `int` if the parameter takes whole numbers."""
+    """Parse a number into the parameter's base unit. The result is an `int` for an integer parameter."""
     match = _NUMBER.fullmatch(value)
     if match is None:
         raise ValueError(value)
@@ -91,7 +91,7 @@ def _number(row: SettingRow, value: str) -> float:
             raise ValueError(value)
         step = max((size for size in units.values() if size < units[unit]), default=0)
         amount = number * units[unit]
-        number = (round(amount / step) * step if step else amount) / own  # a fraction counts the next smaller unit
+        number = (round(amount / step) * step if step else amount) / own  # round to the next smaller unit
     if not math.isfinite(number) or (whole and not -(2**31) <= round(number) < 2**31):
         raise ValueError(value)
     return round(number) if whole else float(number)
@@ -102,7 +102,7 @@ def _digits(number: float) -> str:
 
 
 def _with_unit(row: SettingRow, number: float) -> str:
-    """A number in the largest unit that leaves no fraction."""
+    """Format a number in the largest unit that leaves no fraction."""
     units, own = _units(row)
     if number <= 0 or not units:
         return _digits(number)

@@ -1,8 +1,7 @@
-"""The run-time parameters a session knows (PostgreSQL chapter 20), as one table.
+"""Declares the run-time parameters of a session (PostgreSQL chapter 20) in one table.
 
-A parameter is accepted only with values that mean here what they mean in PostgreSQL; parameters that PostgreSQL
-has and that cannot change an answer (planner and maintenance hints) are accepted and kept. Anything else is 42704
-or 22023.
+A parameter accepts only values that mean the same here as in PostgreSQL. PostgreSQL's parameters that cannot change a
+result (planner and maintenance hints) are accepted and stored. Anything else raises 42704 or 22023.
 """
 
 from __future__ import annotations
@@ -43,18 +42,18 @@ _TIME_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """One parameter: `normalize` returns the text to keep, or raises ValueError."""
+    """One parameter. `normalize` returns the text to store for a value, or raises ValueError."""
 
     name: str
     default: str
     normalize: Callable[[str], str]
     reported: bool = False
-    """Sent to the client as ParameterStatus whenever it changes."""
+    """Whether it is sent to the client as ParameterStatus whenever it changes."""
     read_only: bool = False
 
 
 def _text_search(value: str) -> str:
-    """The name of a configuration, with its schema if PostgreSQL has it: no catalog is at hand to look for others."""
+    """Qualify the name of a built-in configuration. Others are unchanged, since no catalog is available here."""
     bare = value.strip(BLANKS).lower().removeprefix("pg_catalog.")
     return f"pg_catalog.{bare}" if bare in CONFIGURATIONS else value
 
@@ -74,7 +73,7 @@ def _search_path(value: str) -> str:
 
 
 def _typed(name: str) -> Callable[[str], str]:
-    """Values are checked by the type, unit and bounds that the parameter has in PostgreSQL."""
+    """Return a validator that uses the parameter's type, unit and bounds in PostgreSQL."""
     return lambda value: typed_value(pgdata.settings()[name], value)
 
 
@@ -82,9 +81,9 @@ def _like_postgresql(name: str, default: str) -> Parameter:
     return Parameter(name, default, _typed(name))
 
 
-@lru_cache(maxsize=64)  # every SET reads all timeouts again
+@lru_cache(maxsize=64)  # every SET rereads all timeouts
 def milliseconds(value: str) -> int:
-    """Milliseconds of a kept time value such as "30s"."""
+    """Convert a normalized time value such as "30s" to milliseconds."""
     match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value, re.ASCII)
     assert match is not None, "normalized when it was set"
     return int(match[1]) * _TIME_UNITS_MS[match[2] or "ms"]
@@ -112,14 +111,14 @@ def _membership_options(value: str) -> str:
 
 
 def _only_off(value: str) -> str:
-    """A switch that cannot be turned on here."""
+    """Validate a boolean parameter that cannot be turned on here."""
     if switch(value) != "off":
         raise ValueError
     return "off"
 
 
 def _with_oids(value: str) -> str:
-    """Dumps of PostgreSQL 11 and older turn it off."""
+    """Validate default_with_oids, which dumps from PostgreSQL 11 and older turn off."""
     if switch(value) != "off":
         raise QueryError("tables declared WITH OIDS are not supported", "0A000")
     return "off"
@@ -166,7 +165,7 @@ def _no_date_style(value: str, detail: str) -> QueryError:
 
 
 def date_style(value: str, current: str) -> str:
-    """The setting after SET DateStyle = `value`, which is a style, an order of day and month, or both."""
+    """Return the result of SET DateStyle = `value`, which names a style, a day and month order, or both."""
     styles: set[str] = set()
     orders: set[str] = set()
     for word in (abridged(part.strip(BLANKS)).lower() for part in sliced.split(value, ",")):
@@ -209,7 +208,7 @@ def _past(value: str) -> str:
         if timestamp_pl_interval(0, span) >= 0:
             raise ValueError(text)
     elif text and not re.match(r"\d{4,}-\d", text, re.ASCII):
-        raise ValueError(text)  # 'now' and similar words mean something else each time
+        raise ValueError(text)  # 'now' and similar words have a different meaning each time
     return text
 
 
@@ -239,7 +238,7 @@ def _planner_off(value: str) -> str:
 
 
 def told_as(version: int) -> dict[str, str]:
-    """The parameters by which a database reports a major version of PostgreSQL."""
+    """Return the parameter values that report a given major version of PostgreSQL."""
     return {
         VERSION_SETTING: str(version),
         "server_version": f"{version}.0 (ShardForge)",
@@ -380,12 +379,12 @@ _TABLE = [
 
 
 def shown_value(value: object) -> str:
-    """A value of the configuration as SHOW gives it."""
+    """Format a configuration value as SHOW displays it."""
     return ("on" if value else "off") if isinstance(value, bool) else str(value)
 
 
 SHOWN_KEYS = sorted(SYSTEM_KEYS)
-"""The keys of the configuration that SHOW knows."""
+"""The configuration keys that SHOW can display."""
 _OF_THE_NODE = {
     **dict.fromkeys(("cluster_name", "data_directory", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"), ""),
     "allow_alter_system": "on",
@@ -393,7 +392,7 @@ _OF_THE_NODE = {
     "listen_addresses": "localhost",
     "port": "5432",
 }
-"""PostgreSQL's names for what a node's configuration says."""
+"""PostgreSQL parameters whose values come from the node's configuration."""
 _TABLE += [Parameter(name, default, _any, read_only=True) for name, default in _OF_THE_NODE.items()]
 _TABLE += [Parameter(name, shown_value(value_of(Config(), name)), _any, read_only=True) for name in SHOWN_KEYS]
 _TABLE += [
@@ -407,7 +406,7 @@ CONSTANTS: dict[str, Parameter] = {
     name: Parameter(name, value, _any, read_only=True)
     for name, value in (server_parameters.FACTS | server_parameters.WITHOUT_COUNTERPART).items()
 }
-"""The parameters that have one value everywhere. Sessions keep no copy of them."""
+"""Parameters that have the same value everywhere. Sessions do not store a copy of them."""
 
 GUARDED = frozenset(
     {
@@ -417,13 +416,13 @@ GUARDED = frozenset(
         *("ssl_min_protocol_version", "ssl_passphrase_command", "unix_socket_directories"),
     }
 )
-"""Only superusers and members of pg_read_all_settings see these."""
+"""Parameters that are visible only to superusers and members of pg_read_all_settings."""
 
 REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lambda p: p.name))
 
 
 def parameter(name: str) -> Parameter:
-    """The parameter called `name` in any case; 42704 when there is none."""
+    """Look up a parameter by name, ignoring case. Raises: 42704 if there is none."""
     name = abridged(name)
     found = PARAMETERS.get(name.lower()) or CONSTANTS.get(name.lower())
     if found is None:
@@ -432,20 +431,20 @@ def parameter(name: str) -> Parameter:
 
 
 _RUNS = [TokenPattern(run) for run in (r"(\s)\s+", r"(?<!0)(0{400})0+", r"(?<!\d)(\d{800})\d+")]
-"""Blanks and digits of which the first ones decide what a value means."""
+"""Long runs of whitespace and digits, of which only the beginning affects a value's meaning."""
 
 
 def _shortened(value: str) -> str:
-    """A long value as a short one that means the same, as it is read without a yield."""
+    """Shorten a long value to an equivalent one, because values are parsed without yielding."""
     for run in _RUNS:
         value = run.sub(lambda found: found[1], value)
     return abridged(value)
 
 
 def normalized(name: str, value: str, current: str | None = None) -> str:
-    """`value` as it is kept for parameter `name`; 22023 when it cannot be, 55P02 when it is read only.
+    """Return `value` in the form stored for parameter `name`. Raises: 22023 if invalid, 55P02 if read-only.
 
-    `current` is what it was until now: a new DateStyle may leave a part of it.
+    `current` is the previous value, part of which a new DateStyle may keep.
     """
     found = parameter(name)
     if found.name == VERSION_SETTING:
@@ -462,11 +461,11 @@ _REFUSALS = {
     "backend": "cannot be set after connection start",
     "superuser-backend": "cannot be set after connection start",
 }
-"""PostgreSQL's words, by the context of the parameter."""
+"""PostgreSQL's error texts, by parameter context."""
 
 
 def check_changeable(found: Parameter) -> None:
-    """Raises: 55P02 if no session may change the parameter."""
+    """Raise 55P02 if no session may change the parameter."""
     if found.read_only:
         row = pgdata.settings().get(found.name)
         words = _REFUSALS.get("" if row is None else row.context, "cannot be changed")
@@ -494,17 +493,17 @@ _OWN_PREFIXES = frozenset(name.partition(".")[0] for name in (*_KEYS, *audit_pol
 
 @lru_cache(maxsize=256)
 def _is_mistyped(prefix: str, key: str) -> bool:
-    """Whether a name resembles a key of its section. The audit log's prefix is wholly reserved, as in PostgreSQL."""
+    """Whether a name resembles a key of its section. The whole pgaudit prefix is reserved, as in PostgreSQL."""
     keys = [name.partition(".")[2] for name in _KEYS if name.startswith(f"{prefix}.")]
     return not keys or bool(get_close_matches(key, keys, n=1, cutoff=0.75))
 
 
 def check_custom_name(name: str, *, cluster_wide: bool = False) -> None:
-    """Check that an application may have a parameter of this dotted name, which is no known parameter's.
+    """Check that an application may define a custom parameter with this dotted name.
 
-    ALTER SYSTEM takes none under the prefix of a section of the configuration, or of the audit log. Elsewhere only a
-    name that resembles one of ours is a typing error, because applications set others, such as `storage.operation`.
-    Raises: 42602, 42704, or 55P02 for a key that only the configuration sets.
+    ALTER SYSTEM accepts no custom parameter under the prefix of a configuration section or of the audit log. Elsewhere
+    only a name that resembles one of ours is rejected as a typo, because applications do set others, such as
+    `storage.operation`. Raises: 42602, 42704, or 55P02 for a key that only the configuration can set.
     """
     prefix, _, key = name.partition(".")
     if name in _KEYS:
@@ -524,9 +523,9 @@ def check_custom_name(name: str, *, cluster_wide: bool = False) -> None:
 
 
 def check_stored(name: str, value: str) -> None:
-    """Check a value that a role, database or function is to keep. Raises: 42704, 42602, 22023.
+    """Validate a value to be stored with a role, database or function. Raises: 42704, 42602, 22023.
 
-    What only PostgreSQL can set is let through, so that its dumps can be restored.
+    Values that only PostgreSQL can apply are accepted, so that its dumps can be restored.
     """
     row = pgdata.settings().get(name)
     if row is not None and name not in ("timezone", "datestyle"):
@@ -538,7 +537,7 @@ def check_stored(name: str, value: str) -> None:
 
 
 def usable(stored: Mapping[str, str]) -> dict[str, str]:
-    """The values of a role or database as a session keeps them. One that SET would refuse must not stop a login."""
+    """Normalize the stored settings of a role or database. Invalid ones are skipped, so they cannot block a login."""
     kept = {}
     for name, value in stored.items():
         with suppress(QueryError):

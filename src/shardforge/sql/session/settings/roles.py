@@ -1,12 +1,13 @@
-"""SET ROLE and SET SESSION AUTHORIZATION: whom a session acts as.
+"""Implements SET ROLE and SET SESSION AUTHORIZATION, which determine the role that a session acts as.
 
-    login                   who proved to be one; never changes
-    session_authorization   the login, or whom a superuser has made it
+    login                   the authenticated role, which never changes
+    session_authorization   the login role, or the role that a superuser has switched to
     role                    'none', or a role that the session user may become
-    definer                 the owner of the SECURITY DEFINER function that runs, if one does
+    definer                 the owner of the running SECURITY DEFINER function, if any
 
-The last of these that is there is `current_user`, whose rights count.
-A session holds its roles by their oids, so it follows a new name, and never becomes another role of the old one.
+The last of these that is set is `current_user`, whose privileges apply. A session refers to its roles by oid, so it
+follows a rename, and never becomes a different role that takes the old name.
+
 Source: PostgreSQL 15, src/backend/commands/variable.c (check_role, check_session_authorization).
 """
 
@@ -27,21 +28,21 @@ NO_ROLE: Final = "none"
 ROLE_OID: Final = "\0role"
 SESSION_OID: Final = "\0session_authorization"
 OIDS: Final = {ROLE: ROLE_OID, SESSION: SESSION_OID}
-"""The oids are kept among the settings, so that they are undone with the names. No client can write such a key.
+"""The oids are stored as settings, so that they roll back together with the names. Clients cannot set these keys.
 
 A value is empty until the role has been looked up.
 """
 
 
 def role_in(catalog: CatalogSnapshot, values: Mapping[str, str], name: str) -> Role:
-    """The role that one of the two settings stands for. One that has gone has no rights, and a name of its own."""
+    """Return the role for ROLE or SESSION. A dropped role has no privileges and a placeholder name."""
     oid = values[OIDS[name]]
     found = catalog.role_by_id(int(oid)) if oid else catalog.role_named(values[name])
     return found or Role(0, DROPPED_ROLE + oid if oid else values[name], login=False, checked=True)
 
 
 def role_named(catalog: CatalogSnapshot, name: str, value: str) -> Role | None:
-    """The role that SET names, or None for no role. Raises: 22023."""
+    """Resolve the role that SET names, or return None for NONE. Raises: 22023."""
     if name == ROLE and value.lower() == NO_ROLE:
         return None
     found = catalog.role_named(value)
@@ -51,12 +52,15 @@ def role_named(catalog: CatalogSnapshot, name: str, value: str) -> Role | None:
 
 
 def becoming(catalog: CatalogSnapshot, name: str, wanted: Role | None, before: Role) -> dict[str, str]:
-    """The settings that SET of one of the two changes. `before` is the session user, or the login. Raises: 42501."""
+    """Return the settings that SET of ROLE or SESSION changes. Raises: 42501.
+
+    `before` is the session user for ROLE, and the login role for SESSION.
+    """
     made = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": _on((wanted or before).superuser)}
     if wanted is None:
         return made
     if not wanted.id:
-        raise QueryError("the session's role does not exist any more", "22023")
+        raise QueryError("the session's role no longer exists", "22023")
     if name == SESSION and wanted.id != before.id and not before.superuser:
         raise QueryError("permission denied to set session authorization", "42501")
     if name == ROLE and not may_become(catalog, before, wanted):

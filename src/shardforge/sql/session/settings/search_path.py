@@ -1,4 +1,4 @@
-"""The text of the setting search_path as names."""
+"""Parses the search_path setting into schema names."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
 
 def is_long(text: str) -> bool:
-    """Whether reading it yields."""
+    """Whether the text is long enough that parsing it yields."""
     return len(text) > sliced.STRETCH
 
 
 def names_in(text: str) -> Iterator[str]:
-    """The names, one by one. Raises: 22023 when the text is no list of names."""
+    """Iterate over the names. Raises: 22023 if the text is not a valid list of names."""
     return _names(text) if is_long(text) else iter(_short_names(text))
 
 
@@ -48,7 +48,7 @@ def _names(text: str) -> Iterator[str]:
 
 
 def has_definitions(catalog: CatalogSnapshot, schema_id: int) -> bool:
-    """Whether a schema holds a routine, an operator, a type or another named object."""
+    """Whether a schema contains a routine, an operator, a type or another named object."""
     if any(operator.schema_id == schema_id for _, operator in catalog.routines.operators()):
         return True
     return any(some.of_schema(schema_id) for some in (catalog.routines, catalog.user_types, catalog.objects))

@@ -1,6 +1,6 @@
-"""PostgreSQL's settings of a whole server, which monitors and tools read. No session can change them.
+"""Declares PostgreSQL's server-wide parameters, which monitoring tools read. No session can change them.
 
-Those that follow a node's configuration are declared in `parameters`, and get their values in `defaults`.
+Those that reflect a node's configuration are declared in `parameters`, and get their values in `defaults`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ FACTS: Final = {
     "wal_segment_size": "64MB",
     "wal_sync_method": "fdatasync",
 }
-"""These say what ShardForge does."""
+"""These values describe what ShardForge actually does."""
 
 WITHOUT_COUNTERPART: Final = {
     "archive_cleanup_command": "",
@@ -188,4 +188,4 @@ WITHOUT_COUNTERPART: Final = {
     "wal_writer_delay": "200ms",
     "wal_writer_flush_after": "1MB",
 }
-"""These tune parts of PostgreSQL that do not exist here. They have its defaults, because monitors divide by them."""
+"""These tune parts of PostgreSQL that do not exist here. They keep its defaults, because monitors divide by them."""

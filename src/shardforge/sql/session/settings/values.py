@@ -1,4 +1,4 @@
-"""A session's settings: current values, SET and SET LOCAL, and their undoing when a transaction ends."""
+"""Holds a session's settings, and implements SET, SET LOCAL and their rollback at the end of a transaction."""
 
 from __future__ import annotations
 
@@ -65,19 +65,19 @@ _TIMEOUTS: Final = frozenset(
     | {"idle_in_transaction_session_timeout", "idle_session_timeout"}
 )
 _ONLY_KEPT: Final = frozenset({*_MODE_DEFAULTS.values(), "application_name", *ignored_parameters.DEFAULTS})
-"""No attribute of `Settings` follows these, and no name, plan or format depends on them."""
+"""Parameters that are only stored: no `Settings` attribute, name resolution, plan or format depends on them."""
 
 
 def without_tenant(binding: tuple[str, ...]) -> tuple[str, ...]:
-    """A `Settings.binding` without the user and the search path."""
+    """Return a `Settings.binding` without the user and the search path."""
     at = 1 + _BINDING.index("search_path")
     return binding[1:at] + binding[at + 1 :]
 
 
 class Settings:
-    """Values by lower-case name; the hot ones are attributes, kept in step.
+    """A session's parameter values, by lower-case name. Frequently used ones are also cached as attributes.
 
-    `binding` names the values that binding depends on, for the keys of cached plans.
+    `binding` holds the values that statement binding depends on, and is part of plan cache keys.
     """
 
     def __init__(self, defaults: Mapping[str, str] | None = None) -> None:
@@ -88,53 +88,53 @@ class Settings:
         self._current = dict(self._session)
         self._undo: list[tuple[str, str | None, str | None]] = []
         self._noted: set[str] = set()
-        """The names that `_undo` has behind the last mark."""
+        """The names that already have an `_undo` entry since the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
-        """Gives the session's CatalogFunctions."""
+        """Returns the session's CatalogFunctions."""
         self.present_catalog: Callable[[], CatalogSnapshot | None] = lambda: None
-        """Gives the newest catalog, if the session reads an older one. Rights must hold in both."""
+        """Returns the latest catalog if the session reads an older one. Privileges are required in both."""
         self.transaction_us: int | None = None
-        """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
+        """The transaction's start time in microseconds since 2000, for input such as 'today'."""
         self.follows = False
-        """Whether the session reads on a follower, which can neither write nor read strongly."""
+        """Whether the session reads on a follower, which supports neither writes nor strong reads."""
         self.is_barred = False
-        """Whether the cluster was read only when the transaction began."""
+        """Whether the cluster was read-only when the transaction began."""
         self._role_names: dict[str, str] = {}
-        """What the roles are called now, by the values of `OIDS`."""
+        """The roles' current names, by oid as stored under the keys in `OIDS`."""
         self.definer: Role | None = None
-        """The owner of the SECURITY DEFINER function, or materialized view, that runs."""
+        """The owner of the running SECURITY DEFINER function or materialized view query."""
         self.version = 0
-        """Grows with every change."""
+        """Incremented on every change."""
         self.meaning_version = 0
-        """Grows with every change that may alter what a text means, or how a value is read and written.
+        """Incremented on every change that may affect a statement's meaning, or how values are parsed or printed.
 
-        Applications set modes, timeouts and parameters of their own in each transaction. Those leave it as it is, so
-        the session keeps its scope of names, its encoders and its bound statements.
+        Applications set modes, timeouts and custom parameters in every transaction. Those do not increment it, so the
+        session keeps its name resolution scope, its encoders and its bound statements.
         """
         self._defaults_version = self._initial_version = -1
         self.postgresql_version: int = DEFAULT_VERSION
         self.revision = 0
         self.ascii_ctype = False
         self.restricted = False
-        """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
+        """Whether a table owner's code is running on behalf of this session's user. See `session.ddl.restricted`."""
         self.changed: set[str] = set()
         """Names changed since the connection last reported them."""
         self.inherited: Mapping[str, str] | None = None
-        """The defaults of the cluster, for a client's session. The node's own sessions do not follow them."""
+        """The cluster's defaults, for a client session. Internal sessions do not follow them."""
         self.chosen: frozenset[str] = frozenset()
-        """The names whose defaults its role, its database or its client have given."""
+        """The parameters whose defaults were set by the session's role, database or client."""
         self.transaction_timeout_ms = 0
         self.on_transaction_timeout: Callable[[], None] | None = None
-        """Called when that value has changed, because it holds for the running transaction too."""
+        """Called when `transaction_timeout_ms` changes, because it also applies to the running transaction."""
         self._refresh()
 
     @property
     def catalog(self) -> Any:
-        """The session's CatalogFunctions as of now: names of objects and labels of enums are read and written by it."""
+        """The session's current CatalogFunctions, used to parse and print object names and enum labels."""
         return None if self.catalog_now is None else self.catalog_now()
 
     def _refresh_after(self, names: list[str]) -> None:
-        """Bring those attributes in step that may follow the values of these names."""
+        """Update the attributes that may depend on these parameters."""
         self.version += 1
         for name in names:
             if name in _MODE_DEFAULTS:
@@ -149,12 +149,12 @@ class Settings:
         current = self._current
         self.isolation = current["transaction_isolation"]
         self.isolation_level = _LEVELS[self.isolation]
-        """The isolation of the transaction that begins now."""
+        """The isolation level for a transaction that begins now."""
         self.as_of = current["shardforge.as_of_system_time"]
         self.sees_newest = self.isolation == "read committed" and not self.as_of
-        """Whether a statement alone in its transaction may read what is newest, without a snapshot."""
+        """Whether a statement that is alone in its transaction may read the latest rows, without a snapshot."""
         self.modes = (self.isolation, self.as_of)
-        """The settings that a transaction keeps from its first query on."""
+        """The settings that are fixed once a transaction has run its first query."""
         self.reads_only = bool(self.as_of) or current["transaction_read_only"] == "on"
 
     def _refresh_timeouts(self) -> None:
@@ -186,7 +186,7 @@ class Settings:
         self.slow_seconds = math.inf if slow == "-1" else milliseconds(slow) / 1000
         self.logs_statements = current["log_statement"] != "none"
         self.audit: audit_policy.Policy | None = audit_policy.policy_of(current)
-        """What goes to the audit log. None means that it is off."""
+        """What to write to the audit log, or None if auditing is off."""
         self.logs_lock_waits = current["log_lock_waits"] == "on"
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
         self.planner_off = current["shardforge.planner_off"]
@@ -194,28 +194,28 @@ class Settings:
         self.columnar = current["shardforge.columnar"] == "on"
         self.skip_damaged = current["shardforge.skip_damaged"] == "on"
         self.replica = current["session_replication_role"] == "replica"
-        """Whether triggers and foreign keys are those of a replica: most do nothing there."""
+        """Whether session_replication_role is 'replica', which disables most triggers and foreign keys."""
         self.search_path = current["search_path"]
         self.session_user = self._role_names.get(current[SESSION_OID], current[SESSION])
         self._acting = SESSION if current[ROLE] == NO_ROLE else ROLE
         self.user_oid = current[OIDS[self._acting]]
         self.user = self._role_names.get(self.user_oid, current[self._acting])
-        """The role whose rights count."""
+        """The role whose privileges apply."""
         if self.definer is not None:
             self.user, self.user_oid = self.definer.name, str(self.definer.id)
         self.binding: tuple[str, ...] = (self.user, *_binding_of(current))
-        """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
-        if not self.fast_paths:  # only then, because a routed plan must have the same key in every release
+        """The settings that a statement's meaning depends on. They are part of plan cache keys."""
+        if not self.fast_paths:  # added only then, because a routed plan must have the same key in every release
             self.binding += ("fast_paths_off",)
         if "view" in current["restrict_nonsystem_relation_kind"].lower():
             self.binding += ("views_restricted",)
 
     def binding_values(self) -> dict[str, str]:
-        """The defaults with which other settings have the same `binding`, for a statement that was bound here."""
+        """Return the defaults that give another `Settings` the same `binding`, to rebind a statement elsewhere."""
         return dict(zip((SESSION, *_BINDING), self.binding, strict=False))
 
     def show(self, name: str) -> str:
-        """The current value. Raises: 42704 for an unknown name, and as `get`."""
+        """Return the current value. Raises: 42704 for an unknown name, 42501 as `get` does."""
         value = self.get(name)
         return parameter(name).default if value is None else value
 
@@ -229,11 +229,11 @@ class Settings:
         return CONSTANTS[name].default if value is None and name in CONSTANTS else value
 
     def bulk_work(self) -> str:
-        """How the session's bulk work runs; empty: as the node's does."""
+        """Return how the session's bulk work should run, or "" for the node's default."""
         return self._current["shardforge.bulk_work"] if self.fast_paths else "rows"
 
     def knows(self, name: str) -> bool:
-        """Whether there is a parameter with this name in lower case, whoever may see it."""
+        """Whether a parameter with this lower-case name exists, regardless of who may see it."""
         return name in self._current or name in CONSTANTS
 
     def _reads_all(self) -> bool:
@@ -247,13 +247,13 @@ class Settings:
         return dict(self._current)
 
     def resume(self, values: Mapping[str, str]) -> None:
-        """Go on with what a session had at a leader that was lost."""
+        """Restore the values that a session had on a leader that was lost."""
         self._session.update(values)
         self._current.update(values)
         self._refresh()
 
     def all(self) -> list[Setting]:
-        """Every parameter, by name. Those of other versions of PostgreSQL can be set and shown, but are not listed."""
+        """List all parameters by name. Those of other PostgreSQL versions can be set and shown, but are omitted."""
         names = {*self._current, *CONSTANTS}.difference(OIDS.values())
         found = [self._described(name) for name in sorted(names if self._reads_all() else names - GUARDED)]
         return [one for one in found if one.row is None or self.postgresql_version in versions_in(one.row.span)]
@@ -269,7 +269,7 @@ class Settings:
         return Setting(known.name, values[0], now, default, reset, known.read_only, row)
 
     def set(self, name: str, value: str, *, local: bool = False) -> None:
-        """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefixes."""
+        """SET [LOCAL]. A dotted name outside our own prefixes is a custom parameter, and accepts any text."""
         name = _lowered(name)
         if name in IDENTITY:
             self._become(name, value, local=local)
@@ -290,7 +290,7 @@ class Settings:
         self._put(name, kept, local=local)
 
     def _check_commit_key(self, key: str, *, for_transaction: bool) -> None:
-        """COMMIT records one key. A retry under a key that was dropped before then would be applied twice."""
+        """Reject changing the key. COMMIT records only one, so a retry under a dropped key would apply twice."""
         if key and not for_transaction:
             message = f'parameter "{COMMIT_KEY}" can only be set for one transaction'
             raise QueryError(message, "55P02", hint="Use SET LOCAL.")
@@ -298,7 +298,7 @@ class Settings:
             raise QueryError(f'parameter "{COMMIT_KEY}" is already set for this transaction', "25001")
 
     def _define(self, name: str) -> None:
-        """Let an application's own parameter exist from its first use on, whatever becomes of the transaction."""
+        """Define a custom parameter on first use. It continues to exist even if the transaction rolls back."""
         if name not in self._session and "." in name:
             check_custom_name(name)
             self._session[name] = self._current[name] = ""
@@ -310,18 +310,18 @@ class Settings:
 
     @property
     def _is_superuser(self) -> bool:
-        catalog = self.catalog  # is_superuser stays on in the open sessions of a role that has lost the attribute
+        catalog = self.catalog  # is_superuser stays on in open sessions after the role loses the attribute
         if catalog is not None:
             present = self.present_catalog() or catalog.snapshot
             return self.acting_role(catalog.snapshot).superuser and self.acting_role(present).superuser
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
 
     def _is_locked(self, name: str) -> bool:
-        """Whether this is a parameter of the audit log, and the user may neither set nor reset it."""
+        """Whether this is an audit parameter that the user may neither set nor reset."""
         return name in audit_policy.DEFAULTS and not self._is_superuser
 
     def _become(self, name: str, value: str | None, *, local: bool) -> None:
-        """SET ROLE and SET SESSION AUTHORIZATION. None is what the session began with."""
+        """Implement SET ROLE and SET SESSION AUTHORIZATION. None restores the session's initial value."""
         if self.definer is not None:
             raise QueryError(f'cannot set parameter "{name}" within security-definer function', "42501")
         if self.catalog is None:
@@ -341,7 +341,7 @@ class Settings:
         self._refresh()
 
     def follow_roles(self, catalog: CatalogSnapshot) -> None:
-        """Take the present names of the session's roles. The first call ties the names that it began with to roles."""
+        """Refresh the names of the session's roles. The first call also resolves the initial names to oids."""
         for name, key in OIDS.items():
             if not self._reset[key] and (found := catalog.role_named(self._reset[name])) is not None:
                 for values in (self._reset, self._session, self._current):
@@ -354,17 +354,17 @@ class Settings:
             self._refresh()
 
     def role_oids(self) -> frozenset[int]:
-        """The oids of the login, and of the roles that the session has become."""
+        """Return the oids of the login role and of the roles that the session has switched to."""
         layers = (self._reset, self._session, self._current)
         return frozenset(int(values[key]) for values in layers for key in OIDS.values() if values[key])
 
     def login(self, catalog: CatalogSnapshot) -> Role:
-        """The role that has logged in, as a catalog knows it."""
+        """Return the login role as it is defined in this catalog."""
         return role_in(catalog, self._reset, SESSION)
 
     @contextmanager
     def acting_as(self, definer: Role | None) -> Iterator[None]:
-        """Let the owner of what runs be the current user meanwhile; None: whoever it is."""
+        """Temporarily make `definer` the current user. None leaves the current user unchanged."""
         before = self.definer
         try:
             self.definer = definer or before
@@ -376,7 +376,7 @@ class Settings:
 
     @contextmanager
     def for_call(self, clauses: tuple[tuple[str, str], ...]) -> Iterator[None]:
-        """Let a function's SET clauses hold meanwhile. What its body sets without LOCAL stays, as do other names."""
+        """Apply a function's SET clauses during its call. A non-LOCAL SET, or a SET of another name, persists."""
         names = {_lowered(name) for name, _ in clauses}
         names |= {*IDENTITY, ROLE_OID, SESSION_OID, "is_superuser"} if names & set(IDENTITY) else set()
         for name in names:
@@ -395,11 +395,11 @@ class Settings:
             self._refresh()
 
     def own_roles(self, catalog: CatalogSnapshot) -> tuple[Role, Role]:
-        """The session user, and the current user outside of SECURITY DEFINER functions."""
+        """Return the session user, and the current user ignoring SECURITY DEFINER functions."""
         return role_in(catalog, self._current, SESSION), role_in(catalog, self._current, self._acting)
 
     def acting_role(self, catalog: CatalogSnapshot) -> Role:
-        """The current user as a catalog knows it, without any rights once it has gone."""
+        """Return the current user as it is defined in this catalog. A dropped role has no privileges."""
         if self.definer is not None:
             return catalog.role_by_id(self.definer.id) or self.definer
         return role_in(catalog, self._current, self._acting)
@@ -420,7 +420,7 @@ class Settings:
         self._put(name, self._reset.get(name, ""), local=False)
 
     def reset_all(self) -> None:
-        """RESET ALL, which leaves the user, the transaction's modes and key, and what the user may not reset."""
+        """RESET ALL. It keeps the user, the transaction's modes and commit key, and what the user may not reset."""
         kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES, COMMIT_KEY}
         if self._is_locked(audit_policy.LOG):
             kept.update(audit_policy.DEFAULTS)
@@ -438,7 +438,7 @@ class Settings:
         return self._initial_version == self.version and self.definer is None
 
     def forget_custom(self) -> None:
-        """Undefine the application's own parameters that the session did not begin with. RESET leaves their names."""
+        """Remove the custom parameters that were defined since the session began. RESET only clears their values."""
         if len(self._session) > len(self._reset):
             for name in self._session.keys() - self._reset.keys():
                 del self._session[name], self._current[name]
@@ -446,23 +446,23 @@ class Settings:
             self._refresh_after([])
 
     def overrides(self) -> frozenset[tuple[str, str]]:
-        """The names and values that RESET would change."""
+        """Return the names and values that differ from their RESET values."""
         return frozenset(self._session.items() - self._reset.items())
 
     def force(self, name: str, value: str) -> None:
-        """Set what only the server may (for instance session_authorization), outside any transaction."""
+        """Set a parameter on behalf of the server (such as session_authorization), outside any transaction."""
         name = _lowered(name)
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
         self._refresh_after([name])
 
     def bar(self, is_barred: bool) -> None:
-        """Note, outside any transaction, whether the cluster is read only. The client is told of it."""
+        """Record, outside any transaction, whether the cluster is read-only. The change is reported to the client."""
         self.is_barred = is_barred
         self.force("in_hot_standby", "on" if is_barred else "off")
 
     def follow_database(self, database: Database) -> None:
-        """Take the revision and the letters of the session's database, and report its version of PostgreSQL."""
+        """Adopt the revision, character classification and reported PostgreSQL version of the session's database."""
         self.ascii_ctype = database.letters.ascii_ctype
         self.revision, version = database.revision, database.postgresql_version
         if version != self.postgresql_version:
@@ -471,7 +471,7 @@ class Settings:
                 self.force(name, value)
 
     def inherit(self, defaults: Mapping[str, str]) -> None:
-        """Follow new defaults of the cluster, outside any transaction. What the session has SET stays."""
+        """Apply new cluster defaults, outside any transaction. Values that the session has SET are kept."""
         before = self.inherited
         if before is None:
             return
@@ -486,9 +486,9 @@ class Settings:
         self._refresh()
 
     def adopt_transaction_defaults(self, *, reads_only: bool) -> None:
-        """Let the next transaction have the session's defaults, if a setting has changed since it had them.
+        """Reset the transaction modes to the session's defaults, if any setting has changed since the last reset.
 
-        A mode that SET has chosen stays until its transaction ends, also without BEGIN.
+        A mode chosen by SET is kept until its transaction ends, even without BEGIN.
         """
         if self.version == self._defaults_version:
             return
@@ -509,7 +509,7 @@ class Settings:
             self._refresh_after([name])
 
     def _make_current(self, name: str, value: str | None) -> bool:
-        """Make a value the current one, and return whether it was another one before."""
+        """Make a value current, and return whether it changed."""
         if self._current.get(name) == value:
             return False
         _restore(self._current, name, value)
@@ -517,7 +517,7 @@ class Settings:
         return True
 
     def mark(self) -> int:
-        """A point to roll back to: a savepoint's, or the transaction's start (0)."""
+        """Return a position to roll back to, for a savepoint. The start of the transaction is 0."""
         self._noted.clear()
         return len(self._undo)
 
@@ -533,7 +533,7 @@ class Settings:
         self._refresh_after(altered)
 
     def end_transaction(self, *, committed: bool) -> None:
-        """Keep (or undo) the transaction's SETs; SET LOCAL never outlives it."""
+        """Commit or undo the transaction's SETs. SET LOCAL is always undone."""
         if not self._undo:
             return
         if not committed:
@@ -546,22 +546,22 @@ class Settings:
 
 
 def _is_only_kept(name: str) -> bool:
-    """Whether the name is one of `_ONLY_KEPT`, or an application's own."""
+    """Whether the name is in `_ONLY_KEPT` or is a custom parameter."""
     return name in _ONLY_KEPT or ("." in name and name not in PARAMETERS and not name.startswith(RESERVED_PREFIX))
 
 
 def _lowered(name: str) -> str:
-    """The name of an application's own parameter may have any length."""
+    """Convert a name to lower case. A custom parameter's name can be arbitrarily long."""
     return ascii_lower(name) if len(name) <= sliced.STRETCH else sliced.changed(name, ascii_lower)
 
 
 def _check_follower(name: str, value: str) -> None:
-    """0A000 for what a follower cannot do."""
+    """Raise 0A000 for a setting that a follower session cannot support."""
     if name == LEVEL and value == "strong":
         raise QueryError(
-            "a session on a follower cannot read strongly",
+            "a session on a follower cannot use strong reads",
             "0A000",
-            hint=f"Connect without {LEVEL}: the connection is then served by the node that leads.",
+            hint=f"Connect without {LEVEL} to be served by the leader.",
         )
     if name == "transaction_read_only" and value == "off":
         raise QueryError(

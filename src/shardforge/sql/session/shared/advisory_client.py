@@ -1,6 +1,6 @@
-"""A process's side of advisory locks: it asks the controller for them, and reports them to the next controller.
+"""The client side of advisory locks: requests them from the controller, and reports them to a new controller.
 
-In the controller's own process, taking a free lock and giving it back are function calls on the table.
+In the controller's own process, acquiring a free lock and releasing it are direct calls on the lock table.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from shardforge.txn.store import Store
 ADVISORY: Final = Method("session.advisory", tuple[int, list[Message]], NOTHING, BATCH_SECONDS)
 BATCH_MAX: Final = 1000
 CONTROLLER_SECONDS: Final = 10.0
-"""How long a try or an unlock waits for the controller, whose lock reclaim may have to await a process's death."""
+"""Timeout for a try-lock or unlock. It allows for a lock reclaim that must wait for a process to be declared dead."""
 
 
 class AdvisoryClient:
     """The advisory locks of one instance's sessions."""
 
     def __init__(self, store: Store | None = None) -> None:
-        """Without a store, the instance keeps a lock table of its own, as a PostgreSQL standby does."""
+        """Without a store, the instance has its own local lock table, as a PostgreSQL standby does."""
         self.waits = LockWaits() if store is None else store.coordinator.waits
         self.table: AdvisoryTable | None = None
         """The lock table, while this process is the controller."""
@@ -53,7 +53,7 @@ class AdvisoryClient:
         self._requests: dict[int, tuple[Take, asyncio.Future[Taken]]] = {}
         self._last_number = 0
         self._term = self._controller = 0
-        """The term of the newest lock reclaim that this process has answered, and the incarnation that asked."""
+        """The term of the latest lock reclaim that this process answered, and the controller's incarnation."""
         self._next_reclaim: asyncio.Future[None] | None = None
         self._membership: Membership | None = None
         self._links: Links[Message] | None = None
@@ -65,7 +65,7 @@ class AdvisoryClient:
             self._links = Links(store.membership, ADVISORY, BATCH_MAX, self._receive)
 
     def __len__(self) -> int:
-        """How many locks the sessions hold."""
+        """Return the number of locks that the sessions hold."""
         return sum(map(len, self._held.values()))
 
     def awaited(self) -> Iterator[Take]:
@@ -73,7 +73,7 @@ class AdvisoryClient:
         return (request for request, _ in list(self._requests.values()) if request.txn is not None)
 
     def try_take(self, session: TxnId, key: bytes, strength: LockStrength) -> bool | None:
-        """Try a lock without a message. Return None if the controller has to be asked, by `take`. Raises: 53200."""
+        """Try to acquire a lock without an RPC. Returns None if the caller must use `take`. Raises: 53200."""
         if self._membership is not None and not self._membership.held():
             return None
         table, locks = self.table, self._held.get(session)
@@ -89,16 +89,17 @@ class AdvisoryClient:
     async def take(
         self, session: TxnId, key: bytes, strength: LockStrength, txn: TxnId | None, began_us: int, timeout_ms: int
     ) -> bool:
-        """Ask the controller for a lock, and return whether it was granted.
+        """Request a lock from the controller, and return whether it was granted.
 
-        With a `txn` the request waits for the lock, and without one it only tries. Raises: 40P01, 53200, 55P03, 57P03.
+        With a `txn` the request waits for the lock. Without one it is a try-lock. Raises: 40P01, 53200, 55P03, 57P03.
         """
         before = self._held.get(session, {}).get(key)
         self._last_number += 1
         request = Take(self._term, self._last_number, session, key, max(strength, before or strength), txn, began_us)
         try:
             answer = await self._ask(request, CONTROLLER_SECONDS if txn is None else timeout_ms / 1000 or None)
-            if self._membership is not None:  # after a pause this process may count as dead, and hold nothing
+            # After a pause this process may have been declared dead and lost its locks.
+            if self._membership is not None:
                 await self._membership.wait()
         except BaseException:
             self._requests.pop(request.number, None)
@@ -118,11 +119,11 @@ class AdvisoryClient:
         if answer.done():
             return answer.result()
         if request.txn is None:
-            raise ConsensusError("no controller grants advisory locks at present", hint="Try again in a moment.")
+            raise ConsensusError("no controller is available to grant advisory locks", hint="Retry shortly.")
         raise lock_timeout()
 
     def set_back(self, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
-        """Weaken a lock to `strength`, or release it for None. Other processes see that once `settle` returns."""
+        """Downgrade a lock to `strength`, or release it for None. Other processes see this once `settle` returns."""
         note(self._held, session, key, strength)
         table = self.table
         if strength is None and table is not None and self._is_direct(table):
@@ -131,11 +132,11 @@ class AdvisoryClient:
             self._send(Hold(self._term, session, key, strength))
 
     def unsettled(self) -> asyncio.Future[None] | None:
-        """Return a future that is done when the controller has all messages sent so far, or None if it has them."""
+        """Return a future that completes when the controller has received all messages so far, or None if it has."""
         return None if self._links is None else self._links.delivery(self._controller)
 
     async def settle(self) -> None:
-        """Wait until the controller knows of the released locks, or has been silent for `CONTROLLER_SECONDS`."""
+        """Wait until the controller has received the releases, with a timeout of `CONTROLLER_SECONDS`."""
         while (delivery := self.unsettled()) is not None:
             called = self._next_reclaim = self._next_reclaim or asyncio.get_running_loop().create_future()
             await asyncio.wait([delivery, called], timeout=CONTROLLER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
@@ -143,7 +144,7 @@ class AdvisoryClient:
                 return
 
     def job(self, store: Store) -> Job:
-        """The job that keeps the cluster's lock table for as long as this process is the controller."""
+        """Return the job that maintains the cluster's lock table while this process is the controller."""
         changed = asyncio.Event()
         store.membership.listeners.append(changed.set)
         follow = partial(self._follow_roster, store, changed)
@@ -156,7 +157,7 @@ class AdvisoryClient:
         table = self.table
         changed.clear()
         incarnations = await _roster_of(store, table.term)
-        await table.free_dead(incarnations)  # first, since a restarted node uses the same process ids
+        await table.free_dead(incarnations)  # first, because a restarted node reuses its process ids
         table.reclaim_locks(incarnations)
 
     async def _close_table(self) -> None:
@@ -165,12 +166,12 @@ class AdvisoryClient:
         self.table = None
 
     async def close(self) -> None:
-        """Send nothing more. The controller frees what is left when the process has left the roster."""
+        """Stop sending. The controller releases any remaining locks once this process has left the roster."""
         if self._links is not None:
             await self._links.close()
 
     def _is_direct(self, table: AdvisoryTable) -> bool:
-        """Whether this process may call the table directly: it grants locks, and has had all messages from here."""
+        """Whether the table can be called directly: it is granting locks, and no messages from here are in flight."""
         return table.grants and table.term == self._term and self.unsettled() is None
 
     def _send(self, message: Message) -> None:
@@ -181,19 +182,19 @@ class AdvisoryClient:
 
     def _receive(self, sender: int, message: Message) -> None:
         if isinstance(message, LockReclaim):
-            if (message.term, sender) > (self._term, self._controller):  # a node may join again within its term
+            if (message.term, sender) > (self._term, self._controller):  # a node may rejoin within a term
                 self._report(sender, message.term)
         elif isinstance(message, Taken):
             if (message.term, sender) == (self._term, self._controller) and message.number in self._requests:
                 request, answer = self._requests.pop(message.number)
-                if message.granted:  # noted at once, because a reclaim may come before the session goes on
+                if message.granted:  # record it now, because a reclaim may arrive before the session resumes
                     note(self._held, request.session, request.key, request.strength)
                 answer.set_result(message)
         elif self.table is not None:
             self.table.receive(sender, message)
 
     def _report(self, controller: int, term: int) -> None:
-        """Answer a lock reclaim: send the new controller all held locks, and then repeat the open requests."""
+        """Answer a lock reclaim: send the new controller all held locks, and then resend the pending requests."""
         self._controller, self._term = controller, term
         if self._links is not None and self._held:
             holds = (Hold(term, session, *lock) for session, locks in self._held.items() for lock in locks.items())
@@ -208,7 +209,7 @@ class AdvisoryClient:
 
 
 async def _roster_of(store: Store, term: int) -> list[int]:
-    """Return the incarnations that are alive. The lease proves that no later controller has admitted any of them."""
+    """Return the live incarnations. The lease proves that none of them was admitted by a later controller."""
     while True:
         with suppress(DatabaseError):
             await store.membership.refresh()

@@ -1,9 +1,9 @@
-"""The controller's table of advisory locks, which lasts for one of its Raft terms.
+"""The controller's in-memory table of advisory locks, which lasts for one Raft term.
 
-Nothing is stored, because each process knows what its sessions hold. A new controller begins with a lock reclaim, in
-which each process reports its locks. From then on that process ignores earlier controllers.
+Nothing is persisted, because each process knows which locks its sessions hold. A new controller starts with a lock
+reclaim, in which every process reports its locks. From then on that process ignores earlier controllers.
 
-Invariant: no lock is granted before every process has reported or is dead.
+Invariant: no lock is granted until every process has either reported its locks or been declared dead.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from shardforge.shard.locks.locks import LockStrength, LockTable
 from shardforge.shard.locks.waits import LockWaits
 
 LOCKS_MAX: Final = 1_000_000
-"""The most numbers that may be locked in the cluster."""
+"""Maximum number of advisory locks in the cluster."""
 
 type Held = dict[TxnId, dict[bytes, LockStrength]]
-"""The locks of a process's sessions. The holder of a lock is the negated process id of its session."""
+"""The locks of one process's sessions. A lock's holder is identified by its session's negated process id."""
 
 
 class Tag(NamedTuple):
@@ -42,7 +42,7 @@ class Tag(NamedTuple):
 
     @staticmethod
     def unpack(key: bytes) -> Tag:
-        """Return the tag that a key of the lock table stands for."""
+        """Decode a lock table key."""
         return Tag(*_UNPACK(key))
 
 
@@ -55,11 +55,11 @@ class _Message(msgspec.Struct, array_like=True, gc=False):
 
 
 class LockReclaim(_Message, tag=1):
-    """The controller asks a process for its locks."""
+    """The controller's request that a process report its locks."""
 
 
 class Hold(_Message, tag=2):
-    """A session holds a lock with this strength or not at all, and does not wait for it."""
+    """Declares that a session holds a lock with this strength (None if not at all), and is not waiting for it."""
 
     session: TxnId
     key: bytes
@@ -67,23 +67,23 @@ class Hold(_Message, tag=2):
 
 
 class Reported(_Message, tag=3):
-    """A process has named all its locks."""
+    """Declares that a process has reported all of its locks."""
 
 
 class Take(_Message, tag=4):
-    """A session asks for a lock."""
+    """A session's request for a lock."""
 
     number: int
     session: TxnId
     key: bytes
     strength: LockStrength
     txn: TxnId | None
-    """The transaction that waits for the lock, or None if the lock is only tried."""
+    """The transaction that will wait for the lock, or None for a try-lock."""
     began_us: int
 
 
 class Taken(_Message, tag=5):
-    """The answer to `Take`."""
+    """The response to `Take`."""
 
     number: int
     granted: bool
@@ -117,15 +117,15 @@ class AdvisoryTable:
         self._waits = waits
         self._send = send
         self._held: dict[int, Held] = {}
-        """The processes that were asked for their locks, each with the locks to release when it dies."""
+        """For each process that was asked to report, the locks to release if it dies."""
         self._unreported: set[int] = set()
         self._early: dict[tuple[int, TxnId, bytes], Take] = {}
-        """The requests that came during the reclaim, by process, session and key."""
+        """Requests that arrived during the reclaim, by process, session and key."""
         self._waiting: dict[tuple[int, TxnId, bytes], Callable[[], None]] = {}
         """The function that withdraws each queued request."""
 
     def reclaim_locks(self, incarnations: Sequence[int]) -> None:
-        """Ask each process for its locks, unless it was asked before. `incarnations` are all that are alive."""
+        """Ask each process that has not been asked yet to report its locks. `incarnations` are all live processes."""
         new = [incarnation for incarnation in incarnations if incarnation not in self._held]
         self._unreported = {*self._unreported, *new}.intersection(incarnations)
         for incarnation in new:
@@ -146,18 +146,18 @@ class AdvisoryTable:
                 await yield_now()
 
     def close(self) -> None:
-        """Stop granting and answering. The waiting sessions will ask the next controller."""
+        """Stop granting locks and responding. Waiting sessions will resend their requests to the next controller."""
         self.grants = False
         self._waits.lose(self.locks, ConsensusError("another process is the controller"))
 
     def acquire(self, session: TxnId, key: bytes, strength: LockStrength) -> bool:
-        """Grant a lock, if that needs no waiting. Raises: 53200."""
+        """Grant a lock if that is possible without waiting. Raises: 53200."""
         if len(self.locks) >= LOCKS_MAX and self.locks.holds(key, session) is None:
             raise QueryError("out of shared memory", "53200", detail="Too many advisory locks are held.")
         return self.locks.acquire(key, session, strength)
 
     def receive(self, incarnation: int, message: Hold | Reported | Take) -> None:
-        """Carry out a process's message."""
+        """Handle a message from a process."""
         if message.term != self.term or incarnation not in self._held:
             return
         if isinstance(message, Hold):
@@ -171,7 +171,7 @@ class AdvisoryTable:
             self._early[incarnation, message.session, message.key] = message
 
     def _begin_granting(self) -> None:
-        """Once every process has reported, start to grant locks, and take up the requests that came early."""
+        """Once every process has reported, start granting locks, and process the requests that arrived earlier."""
         if not self._unreported:
             self.grants = True
             early, self._early = self._early, {}

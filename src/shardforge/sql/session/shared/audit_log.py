@@ -1,10 +1,10 @@
-"""The audit log of one process: its lines, and the refusal of audited work while they cannot be written.
+"""Writes one process's audit log, and rejects audited work while the log cannot be written.
 
     await log.admit()       # before a line is numbered
     log.append(now_us, fields)
-    await log.confirm()     # before the work has an effect or shows rows
+    await log.confirm()     # before the work takes effect or returns rows
 
-A line that cannot be written stays queued until the file works again.
+A line that cannot be written stays queued until the file is writable again.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _HINT: Final = "Use another node. A superuser can repair logs/audit.log here, or turn monitoring.audit_required off."
 
 log = logging.getLogger("shardforge.audit")
-log.setLevel(logging.INFO)  # the level of the node's log must not silence it
+log.setLevel(logging.INFO)  # the node's log level must not silence it
 
 
 class AuditLog:
-    """Without a `file`, as in a node in memory, the lines go to Python's logger, and nothing waits or fails."""
+    """The audit log. Without a `file` (an in-memory node), lines go to Python's logger and never block or fail."""
 
     def __init__(self, is_required: Callable[[], bool] = lambda: True) -> None:
         self.file: AuditFile | None = None
         self.used = Signal()
-        """Sent whenever the file is given work."""
+        """Signaled whenever work is queued for the file."""
         self._is_required = is_required
         self._dropped = 0
-        """The lines that were dropped since the log last recorded a gap."""
+        """The number of lines dropped since the log last recorded a gap."""
         self._anonymous = AnonymousQuota()
 
     def append(self, now_us: int, fields: Mapping[str, object]) -> None:
-        """Queue the fields as JSON. It is printable ASCII, so no reader finds a line break in a user's text."""
+        """Queue the fields as one JSON line. It is printable ASCII, so a user's text cannot inject a line break."""
         if self.file is None:
             log.info(_line(now_us, fields))
             return
@@ -49,7 +49,7 @@ class AuditLog:
         self.used.send()
 
     def append_anonymous(self, now_us: int, client: str, fields: Mapping[str, object]) -> None:
-        """Queue the line of a client without credentials, or only count it if it is beyond their quota."""
+        """Queue a line for an unauthenticated client, or only count it if their quota is exhausted."""
         file, quota = self.file, self._anonymous
         size = len(_line(now_us, fields))
         if file is None or (not file.problem and quota.take(now_us, client, size, file.size, file.size_max)):
@@ -59,7 +59,7 @@ class AuditLog:
             self.used.send()
 
     def record_gap(self, now_us: int, *, is_last: bool = False) -> None:
-        """While the file works, write how many lines were dropped or omitted. `is_last`: it is about to be closed."""
+        """If the file is writable, log how many lines were dropped or omitted. `is_last` is set before closing."""
         file, quota = self.file, self._anonymous
         if not (self._dropped or quota.omitted) or file is None or file.problem:
             return
@@ -78,7 +78,7 @@ class AuditLog:
             await self.confirm()
 
     async def confirm(self) -> None:
-        """Wait until the queued lines are in the file. Without any, test that it can be written. Raises: 53000."""
+        """Wait until the queued lines are in the file. If there are none, check that it is writable. Raises: 53000."""
         if self.file is not None:
             self.used.send()
             if (problem := await self.file.flush()) and self._is_required():
@@ -86,7 +86,7 @@ class AuditLog:
 
 
 def unwritable(problem: str) -> StorageError:
-    """The error of work that is refused."""
+    """Return the error for work that is rejected because the log cannot be written."""
     return StorageError(f"the audit log cannot be written: {problem}", "53000", hint=_HINT)
 
 
@@ -96,7 +96,7 @@ def _line(now_us: int, fields: Mapping[str, object]) -> str:
 
 
 def sqlstate_of(error: BaseException) -> str:
-    """All that a line reports of a failure. The message may quote a secret."""
+    """Return a failure's SQLSTATE. Nothing else is logged, because the message may quote a secret."""
     if isinstance(error, DatabaseError):
         return error.sqlstate
     return "XX000" if isinstance(error, Exception) else "57014"

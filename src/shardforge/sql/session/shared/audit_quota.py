@@ -1,7 +1,7 @@
-"""The part of the audit log that clients without credentials may fill. PURE: the caller passes the time.
+"""Limits how much of the audit log unauthenticated clients can fill. PURE: the caller passes the time.
 
-A full log stops audited work, so their lines have a quota for each interval and for each file. Lines beyond it are
-counted, and a summary reports them.
+A full log blocks all audited work, so their lines have a quota per interval and per file. Lines over the quota are only
+counted, and reported in a summary line.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Final
 INTERVAL_US: Final = 60_000_000
 INTERVAL_BYTES: Final = 64 << 10
 CLIENT_BYTES: Final = INTERVAL_BYTES // 4
-"""The quota of one address in an interval, so that a flood from there hides nobody else."""
+"""The quota of one address per interval, so that a flood from one address cannot hide other clients."""
 FILE_PART: Final = 32
 FILE_BYTES_MAX: Final = 128 << 20
-"""The quota in one file is this part of its maximum size, up to these bytes. Summaries may take as much again."""
+"""The quota per file is its maximum size over `FILE_PART`, capped at this. Summaries may use as much again."""
 CLIENTS_MAX: Final = 10
-"""The addresses that a summary names."""
+"""Maximum number of addresses listed in a summary."""
 
 
 class AnonymousQuota:
-    """Decides which of those lines are written, and counts the others."""
+    """Decides which lines of unauthenticated clients are written, and counts the others."""
 
     def __init__(self) -> None:
         self._started_us = 0
@@ -33,7 +33,7 @@ class AnonymousQuota:
         self._omitted_by_client: Counter[str] = Counter()
 
     def take(self, now_us: int, client: str, size: int, file_size: int, file_size_max: int) -> bool:
-        """Charge a line of `size` bytes, if it is within the quota."""
+        """Charge a line of `size` bytes to the quota. Returns False if it does not fit."""
         if not 0 <= now_us - self._started_us < INTERVAL_US:
             self._started_us, self._bytes_by_client = now_us, Counter()
         used = self._bytes_by_client
@@ -54,7 +54,7 @@ class AnonymousQuota:
             self._omitted_by_client[client] += 1
 
     def is_summary_due(self, now_us: int, file_size: int, file_size_max: int) -> bool:
-        """Whether lines have been omitted for an interval, and the file has room to say so."""
+        """Whether lines have been omitted for a full interval, and the file has room for a summary."""
         is_recent = 0 <= now_us - self._omitted_since_us < INTERVAL_US
         return not is_recent and self._used_in(file_size) < 2 * _file_quota(file_size_max)
 
@@ -63,7 +63,7 @@ class AnonymousQuota:
         return {"count": self.omitted, "clients": dict(self._omitted_by_client)}
 
     def summarized(self, size: int) -> None:
-        """A summary of `size` bytes has been written."""
+        """Record that a summary of `size` bytes was written."""
         self._bytes_in_file += size
         self.omitted, self._omitted_by_client = 0, Counter()
 

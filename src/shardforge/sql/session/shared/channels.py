@@ -1,13 +1,13 @@
-"""LISTEN and NOTIFY within one process: the listeners, the notifications of open transactions, and the inboxes.
+"""Implements LISTEN and NOTIFY within one process: listeners, uncommitted notifications, and inboxes.
 
-All of this is in memory, and `notifications` joins it to the other processes. A transaction's notifications go out once
-its commit is certain, and its LISTEN takes effect at the same moment. `commit_order` holds them back until no earlier
-commit can arrive.
+All of this state is in memory. The `notifications` module connects it to the other processes. A transaction's
+notifications are sent once its commit is certain, and its LISTEN takes effect at the same time. `commit_order` holds
+them back until no earlier commit can arrive.
 
-Each session has an inbox, which its connection empties between transactions (`server.pgwire.delivery`). A sender never
-waits for a listener: a session whose inbox is full is ended.
+Each session has an inbox, which its connection drains between transactions (`server.pgwire.delivery`). A sender never
+waits for a listener. Instead, a session whose inbox overflows is terminated.
 
-Invariant: no session gets a notification after one with a higher commit timestamp.
+Invariant: no session receives a notification after one with a higher commit timestamp.
 
 Source: PostgreSQL 15, NOTIFY, LISTEN; src/backend/commands/async.c.
 """
@@ -29,20 +29,20 @@ from shardforge.txn.transaction import Transaction
 PAYLOAD_BYTES_MAX: Final = 7999
 CHANNEL_BYTES_MAX: Final = 63
 CHANNELS_MAX: Final = 10_000
-"""The most channels that a session listens to, and the most changes of them in a transaction."""
+"""Limit on the channels that a session listens to, and on its LISTEN and UNLISTEN changes per transaction."""
 SENT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The largest size of a transaction's notifications."""
+"""Maximum total size of one transaction's notifications."""
 INBOX_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The size of a session's inbox: room for the largest transaction's notifications, and as much again."""
+"""Capacity of a session's inbox: twice the largest transaction's notifications."""
 _OVERHEAD_BYTES: Final = 64
-"""The cost of a notification beside its texts."""
+"""The size charged for a notification in addition to its channel name and payload."""
 
 type Deliveries = list[asyncio.Future[None]]
-"""Each future is done when another process has what it was sent."""
+"""Futures that each complete when another process has received what was sent to it."""
 
 
 class Notification(NamedTuple):
-    """A message to listeners: the sender, the channel, and a text."""
+    """A message to listeners: the sender's process id, the channel and the payload."""
 
     process_id: int
     channel: str
@@ -55,7 +55,7 @@ class Notification(NamedTuple):
 
 
 class Sent:
-    """The notifications of one transaction, in order. Each is sent once."""
+    """The notifications of one transaction, in order and without duplicates."""
 
     def __init__(self) -> None:
         self.notifications: dict[Notification, None] = {}
@@ -64,7 +64,7 @@ class Sent:
         """The size of the notifications, by channel."""
 
     def add(self, notification: Notification) -> None:
-        """Add a notification, unless an equal one is there. Raises: 54000 for more than a transaction may send."""
+        """Add a notification unless it is a duplicate. Raises: 54000 if the transaction's limit is exceeded."""
         if notification in self.notifications:
             return
         if self.bytes + notification.size > SENT_BYTES_MAX:
@@ -86,7 +86,7 @@ class Sent:
 
 
 class Outgoing(Sent):
-    """The notifications of a transaction of this process, and the progress of its commit."""
+    """The notifications of a local transaction, and the state of its commit."""
 
     def __init__(self, database: str) -> None:
         super().__init__()
@@ -94,7 +94,7 @@ class Outgoing(Sent):
         self.transaction: Transaction | None = None
         """Set when the commit is announced."""
         self.allocated = 0
-        """The timestamp that orders a transaction without writes, whose commit allocates none."""
+        """The timestamp that orders a transaction without writes, whose commit does not allocate one."""
 
     @property
     def timestamp(self) -> int:
@@ -103,18 +103,18 @@ class Outgoing(Sent):
 
 
 class _Unread:
-    """The notifications of one transaction that a listener has not read. All listeners share them."""
+    """A listener's position in one transaction's notifications, which are shared by all listeners."""
 
     __slots__ = ("bytes_of", "rest")
 
     def __init__(self, rest: Iterator[Notification], bytes_of: dict[str, int]) -> None:
         self.rest = rest
         self.bytes_of = bytes_of
-        """Their size by channel, for the channels that the listener listens to. In an inbox it is never empty."""
+        """The unread size by channel, for the channels that it listens to. Never empty while in an inbox."""
 
 
 class _Arrival:
-    """A commit whose notifications wait for their turn, with the sessions that listened when it arrived."""
+    """A commit whose notifications are waiting for earlier commits, with its listeners at the time it arrived."""
 
     __slots__ = ("timestamp", "unread", "waiter")
 
@@ -125,42 +125,42 @@ class _Arrival:
 
 
 def may_have_missed(detail: str) -> QueryError:
-    """Return the error that ends a listener which cannot get all its notifications in order."""
+    """Return the error that terminates a listener which cannot receive all of its notifications in order."""
     return QueryError(
         "terminating connection because it may have missed notifications",
         "57P01",
         detail=detail,
-        hint="Connect and LISTEN again, then read the present state.",
+        hint="Connect and LISTEN again, then read the current state.",
     )
 
 
 class Receiver(Protocol):
-    """A session's connection, as far as notifications and notices go."""
+    """The interface to a session's connection, for notifications and notices."""
 
     def wake(self) -> None:
-        """Note that there is something to send: a notification in the inbox, or a notice of a running statement."""
+        """Signal that there is something to send: a notification in the inbox, or a running statement's notice."""
         ...
 
     def end(self, error: QueryError) -> None:
-        """End the connection with an error, because the client would miss notifications."""
+        """Terminate the connection with an error, because the client would miss notifications."""
         ...
 
 
 class Channels:
-    """The listeners of one instance."""
+    """The listeners of one instance, and the delivery of notifications to them."""
 
     def __init__(self) -> None:
         self._listeners: dict[tuple[str, str], dict[SessionChannels, None]] = {}
         self.order: CommitOrder[_Arrival] = CommitOrder()
         self._unstamped: dict[Outgoing, Transaction] = {}
-        """The announced commits of this process that had not asked for their timestamps when last checked."""
+        """Announced local commits that had not yet requested their timestamps when last checked."""
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self.undecided = 0
-        """How many commits with notifications are not decided yet, though their sessions have gone on."""
+        """The number of commits with notifications that are still undecided although their sessions have moved on."""
 
     def add(self, listener: SessionChannels, database: str, channel: str) -> None:
-        """Make a session a listener of a channel of its database."""
+        """Register a session as a listener on a channel of its database."""
         if (database, channel) not in self._listeners:
             self.announce(database, channel, on=True)
         self._listeners.setdefault((database, channel), {})[listener] = None
@@ -174,25 +174,25 @@ class Channels:
             self.announce(database, channel, on=False)
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
-        """Tell other processes, if there are any, that a channel has its first listener here or has lost its last."""
+        """Notify other processes, if any, that a channel has gained its first local listener or lost its last."""
 
     def announced(self) -> Deliveries:
-        """Return the deliveries after which all processes know the channels of this one."""
+        """Return the deliveries that must complete before all processes know this one's channels."""
         return []
 
     async def close(self) -> None:
-        """Stop when the instance ends, after its sessions."""
+        """Stop the timer. Called when the instance shuts down, after its sessions have ended."""
         if self._timer is not None:
             self._timer.cancel()
 
-    # ---- the commits of this process -------------------------------------------------------------
+    # ---- local commits ---------------------------------------------------------------------------
 
     def is_wanted_elsewhere(self, outgoing: Outgoing) -> bool:
         """Whether another process listens to one of a transaction's channels."""
         return False
 
     def prepare(self, outgoing: Outgoing, transaction: Transaction) -> Deliveries:
-        """Announce a commit. It must not allocate its timestamp before the returned deliveries are done."""
+        """Announce a commit. It must not allocate its timestamp until the returned deliveries are complete."""
         outgoing.transaction = transaction
         self.order.expect(outgoing, self.order.newest)
         if transaction.has_written:
@@ -200,7 +200,7 @@ class Channels:
         return []
 
     def conclude(self, outgoing: Outgoing, sender: SessionChannels | None, *, committed: bool) -> Deliveries:
-        """Pass on a commit's notifications, or take its announcement back. A `sender` waits for its own."""
+        """Deliver a commit's notifications, or withdraw its announcement. A `sender` waits to receive its own."""
         assert outgoing.transaction or not (committed and outgoing.notifications), "each commit is announced"
         self._unstamped.pop(outgoing, None)
         if not committed:
@@ -213,9 +213,10 @@ class Channels:
         return [arrival.waiter]
 
     def leave_behind(self, outgoing: Outgoing) -> Callable[[bool], None]:
-        """Keep the notifications of an undecided commit, and return the function that takes its decision.
+        """Take over the notifications of an undecided commit, and return a callback for its decision.
 
-        The decision may never come, so the announcement is withdrawn after a while. It would delay all notifications.
+        The decision may never arrive, and the announcement delays all other notifications, so it is withdrawn after a
+        timeout.
         """
         self.undecided += 1
         withdrawal = self._loop.call_later(HOLD_SECONDS, partial(self.conclude, outgoing, None, committed=False))
@@ -229,10 +230,10 @@ class Channels:
 
         return decided
 
-    # ---- the order of all commits ----------------------------------------------------------------
+    # ---- commit ordering -------------------------------------------------------------------------
 
     def _arrive(self, key: Hashable, database: str, sent: Sent, timestamp: int) -> _Arrival | None:
-        """Give a commit's notifications to their listeners. Return its arrival if it has had to queue for its turn."""
+        """Pass a commit's notifications to their listeners. Returns an `_Arrival` if they had to be queued."""
         wanted: dict[SessionChannels, dict[str, int]] = {}
         for channel, size in sent.bytes_of.items():
             for listener in self._listeners.get((database, channel), ()):
@@ -250,7 +251,7 @@ class Channels:
         return arrival
 
     def _raise_floors(self) -> None:
-        """A commit that has not prewritten yet will get a later timestamp (rule R1), so it holds nothing back."""
+        """Raise the floors of commits that have not prewritten yet, since they will get later timestamps (rule R1)."""
         for outgoing, transaction in list(self._unstamped.items()):
             if transaction.is_open or transaction.state is TxnState.COMMITTING:
                 self.order.expect(outgoing, self.order.newest)
@@ -276,43 +277,43 @@ class Channels:
         self._release()
 
     def usage(self) -> float:
-        """Return how full the fullest inbox is, from 0 to 1."""
+        """Return the usage of the fullest inbox, from 0 to 1."""
         listeners = (listener for those in self._listeners.values() for listener in those)
         return max((listener.inbox_bytes for listener in listeners), default=0) / INBOX_BYTES_MAX
 
 
 class SessionChannels:
-    """One session's channels, its inbox, and the changes and notifications of its transaction."""
+    """One session's channels and inbox, and its transaction's pending LISTEN changes and notifications."""
 
     def __init__(self, channels: Channels, database: str, process_id: int, begin: Callable[[str], None]) -> None:
-        """`begin` opens a transaction for the command that it is given, or refuses the command."""
+        """`begin` takes a command name, and either opens a transaction for it or rejects it."""
         self._channels = channels
         self._database = database
         self._process_id = process_id
         self._begin_transaction = begin
         self.receiver: Receiver | None = None
-        """The session's connection, if it can send something between two statements."""
+        """The session's connection, if it can send messages between statements."""
         self.listening: dict[str, int] = {}
-        """Each channel, with a timestamp up to which all commits came before its LISTEN."""
+        """Maps each channel to a timestamp such that all commits up to it preceded the LISTEN."""
         self.inbox: deque[_Unread] = deque()
         self._held: dict[_Unread, None] = {}
-        """The notifications that wait for earlier commits before they enter the inbox."""
+        """Notifications that are waiting for earlier commits before they enter the inbox."""
         self._received = 0
-        """The commit timestamp of the last notifications that have entered the inbox."""
+        """The commit timestamp of the notifications that last entered the inbox."""
         self.inbox_bytes = 0
-        """The size of the inbox, and of what is held for it."""
+        """The size of the inbox, including held notifications."""
         self.changed = False
-        """Whether the transaction has something to send or to change at its end."""
+        """Whether the transaction has notifications to send or LISTEN changes to apply when it ends."""
         self._changes: list[tuple[str, bool]] = []
-        """The LISTENs and UNLISTENs that await the commit, as (channel, listens). "" stands for all channels."""
+        """The uncommitted LISTENs and UNLISTENs, as (channel, listens). "" means all channels."""
         self._sent = Outgoing(database)
         self.deliveries: Deliveries = []
-        """The messages to other processes that must arrive before COMMIT is answered."""
+        """The messages to other processes that must arrive before COMMIT is acknowledged."""
         self.relies = False
-        """Whether a LISTEN was answered, so that the client counts on missing nothing."""
+        """Whether a LISTEN has been acknowledged, so that the client relies on not missing notifications."""
 
     def speak(self) -> None:
-        """Have the connection send the session's notices soon, and not only at the end of the statement."""
+        """Make the connection send the session's notices soon, rather than at the end of the statement."""
         if self.receiver is not None:
             self.receiver.wake()
 
@@ -323,14 +324,14 @@ class SessionChannels:
         self.changed = True
 
     def listen(self, channel: str) -> None:
-        """Listen to a channel from the commit on. Raises: 53400, and 0A000 in a session without a connection."""
+        """Start listening to a channel at commit. Raises: 53400, and 0A000 in a session without a connection."""
         if self.receiver is None:
-            raise unsupported("LISTEN in a session that nothing can be sent to between its statements")
+            raise unsupported("LISTEN in a session that cannot receive messages between statements")
         self._begin("LISTEN")
         self._change(channel, on=True)
 
     def unlisten(self, channel: str = "") -> None:
-        """Stop listening to a channel from the commit on, or to all channels for ""."""
+        """Stop listening to a channel at commit, or to all channels for ""."""
         if self.listening or self._changes:
             self._begin("UNLISTEN")
             self._change(channel, on=False)
@@ -341,7 +342,7 @@ class SessionChannels:
         self._changes.append((channel, on))
 
     def notify(self, channel: str, payload: str) -> None:
-        """Queue a notification for the commit. Raises: 22023, and 54000 for more than a transaction may send."""
+        """Queue a notification until commit. Raises: 22023, and 54000 if the transaction's limit is exceeded."""
         if not channel:
             raise QueryError("channel name cannot be empty", "22023")
         if len(channel[: CHANNEL_BYTES_MAX + 1].encode()) > CHANNEL_BYTES_MAX:
@@ -352,16 +353,16 @@ class SessionChannels:
         self._sent.add(Notification(self._process_id, channel, payload))
 
     def mark(self) -> tuple[int, int]:
-        """Return the position that `rollback_to` takes for a savepoint made now."""
+        """Return a savepoint position for `rollback_to`."""
         return len(self._changes), len(self._sent.notifications)
 
     def rollback_to(self, mark: tuple[int, int]) -> None:
-        """Forget the changes and notifications that came after a mark."""
+        """Discard the LISTEN changes and notifications made since a mark."""
         changes, sent = mark
         del self._changes[changes:]
         self._sent.cut(sent)
 
-    # ---- at its end ------------------------------------------------------------------------------
+    # ---- at the end of a transaction -------------------------------------------------------------
 
     def try_prepare(self, transaction: Transaction) -> bool:
         """Do `prepare` for a transaction with writes, if that needs no waiting. Otherwise return False."""
@@ -382,9 +383,9 @@ class SessionChannels:
             outgoing.allocated = await transaction.coordinator.oracle.next()
 
     def leave_behind(self) -> Callable[[bool], None]:
-        """Take the notifications of a transaction whose commit is undecided, so that the session can go on.
+        """Detach the notifications of a transaction whose commit is undecided, so that the session can continue.
 
-        Call the returned function with the decision. It sends them if the transaction has committed.
+        Call the returned function with the decision. It sends the notifications if the transaction committed.
         """
         return self._channels.leave_behind(self._take_sent())
 
@@ -393,7 +394,7 @@ class SessionChannels:
         return sent
 
     def transaction_ended(self, *, committed: bool) -> None:
-        """Carry out the transaction's LISTEN, UNLISTEN and NOTIFY if it has committed, and otherwise forget them."""
+        """Apply the transaction's LISTEN, UNLISTEN and NOTIFY if it committed, and otherwise discard them."""
         self.changed = False
         changes, self._changes = self._changes, []
         outgoing = self._take_sent()
@@ -407,9 +408,9 @@ class SessionChannels:
             self.relies = bool(self.listening)
 
     async def delivered(self) -> None:
-        """Return when the other processes have the commit's notifications, and know its new channels.
+        """Wait until the other processes have received the commit's notifications and its new channels.
 
-        The messages go on after a cancellation.
+        Cancelling this does not stop the messages.
         """
         deliveries, self.deliveries = self.deliveries, []
         try:
@@ -433,7 +434,7 @@ class SessionChannels:
     # ---- the inbox -------------------------------------------------------------------------------
 
     def hold(self, sent: Sent, bytes_of: dict[str, int]) -> _Unread:
-        """Keep a commit's notifications on some channels until `receive`. End the session if the inbox is full."""
+        """Hold a commit's notifications on these channels until `receive`. Terminates the session on overflow."""
         unread = _Unread(iter(sent.notifications), bytes_of)
         self._held[unread] = None
         self.inbox_bytes += sum(bytes_of.values())
@@ -449,8 +450,8 @@ class SessionChannels:
         return unread
 
     def receive(self, unread: _Unread, timestamp: int) -> None:
-        """Move held notifications into the inbox, and wake the connection. End the session if they come too late."""
-        assert self.receiver is not None, "who listens has a connection"
+        """Move held notifications to the inbox and wake the connection. Terminates the session if out of order."""
+        assert self.receiver is not None, "a listener has a connection"
         self._held.pop(unread, None)
         if not unread.bytes_of:
             return
@@ -464,13 +465,13 @@ class SessionChannels:
             self.end(may_have_missed("A commit was decided so late that later notifications had been delivered."))
 
     def end(self, error: QueryError) -> None:
-        """End this listening session with an error."""
-        assert self.receiver is not None, "who listens has a connection"
+        """Terminate this listening session with an error."""
+        assert self.receiver is not None, "a listener has a connection"
         self.close()
         self.receiver.end(error)
 
     def take(self, bytes_max: int = INBOX_BYTES_MAX) -> Sequence[Notification]:
-        """Remove the oldest notifications from the inbox and return them: about `bytes_max`, and one at least."""
+        """Remove and return the oldest notifications in the inbox: about `bytes_max` bytes, and at least one."""
         taken: list[Notification] = []
         size = 0
         while self.inbox and size < bytes_max:
@@ -487,7 +488,7 @@ class SessionChannels:
         return taken
 
     def close(self) -> None:
-        """Stop listening and empty the inbox, because the session ends."""
+        """Stop listening and empty the inbox, because the session is ending."""
         for channel in self.listening:
             self._channels.remove(self, self._database, channel)
         self.listening.clear()

@@ -1,8 +1,9 @@
-"""The rule by which a process releases notifications in the order of their commit timestamps. PURE.
+"""Releases notifications in the order of their commit timestamps. PURE.
 
-A sender announces a commit before its timestamp is allocated. That timestamp is therefore above all that have arrived
-here until then, and the highest of those is the announcement's *floor*. A commit that has arrived is held while an
-announced one has a floor below its timestamp, because that one may still turn out to be earlier.
+A sender announces a commit before allocating its timestamp. That timestamp is therefore higher than any that had
+arrived here by the time of the announcement. The highest of those is the announcement's *floor*. A commit that has
+arrived is held back while any announced commit has a floor below its timestamp, because that commit may still turn out
+to be earlier.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from heapq import heappop, heappush
 from typing import Final
 
 HOLD_SECONDS: Final = 10.0
-"""The longest wait for earlier commits. A silent sender is declared dead well before it ends."""
+"""Maximum time to wait for earlier commits. An unresponsive sender is declared dead well before this."""
 
 
 class CommitOrder[T]:
-    """The announced commits of one process, and those that have arrived and wait for them. Times are in seconds."""
+    """One process's announced commits, and the arrived commits that are waiting for them. Times are in seconds."""
 
     def __init__(self) -> None:
         self.newest = 0
@@ -27,20 +28,20 @@ class CommitOrder[T]:
         """A heap by timestamp, and then by order of arrival."""
         self._arrivals = 0
         self._deadlines: deque[tuple[float, int]] = deque()
-        """When each held timestamp is released at the latest, in order of arrival."""
+        """The deadline for releasing each held timestamp, in order of arrival."""
         self._released = 0
-        """Nothing at or below this timestamp is held any longer."""
+        """Commits at or below this timestamp are no longer held."""
 
     def expect(self, key: Hashable, floor: int) -> None:
-        """Note that a commit may arrive with any timestamp above `floor`."""
+        """Record that a commit may arrive with any timestamp above `floor`."""
         self._floors[key] = floor
 
     def settle(self, key: Hashable) -> None:
-        """Stop expecting a commit, because it has arrived or its announcement is withdrawn."""
+        """Stop expecting a commit, because it has arrived or its announcement was withdrawn."""
         self._floors.pop(key, None)
 
     def try_pass(self, timestamp: int) -> bool:
-        """Do `add` and `release` for a commit if no other is held or expected. Otherwise return False."""
+        """Fast path for `add` and `release` when no other commit is held or expected. Otherwise returns False."""
         if self._held or self._floors:
             return False
         if timestamp > self.newest:
@@ -56,7 +57,7 @@ class CommitOrder[T]:
         self._deadlines.append((now + HOLD_SECONDS, timestamp))
 
     def release(self, now: float) -> list[T]:
-        """Remove and return the commits that no expected one can precede, and the overdue ones, in order."""
+        """Remove and return, in order, the commits that no expected commit can precede, and those that are overdue."""
         held, deadlines = self._held, self._deadlines
         if not held:
             return []
@@ -73,5 +74,5 @@ class CommitOrder[T]:
 
     @property
     def deadline(self) -> float | None:
-        """When `release` has to be called even if nothing happens; None while nothing is held."""
+        """The time by which `release` must be called even if nothing else happens, or None if nothing is held."""
         return self._deadlines[0][0] if self._held else None

@@ -1,4 +1,4 @@
-"""The Raft logs of one process, as pg_stat_wal and pg_ls_waldir show them."""
+"""Exposes one process's Raft logs to pg_stat_wal and pg_ls_waldir."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ class Logs:
         self._host, self._blocking = host, blocking
 
     def totals(self) -> LogTotals:
-        """What was written since the process started."""
+        """Return the totals written since the process started."""
         counters = self._host.counters
         return LogTotals(counters.entries, counters.bytes, counters.appends, counters.syncs, counters.sync_ns)
 
     async def files(self) -> list[ListedFile]:
-        """The segments. A name has 8 hexadecimal digits each for the node, the shard and the segment's number.
+        """List the segments. A name has 8 hexadecimal digits each for the node, the shard and the segment number.
 
-        Monitors count only names of 24 such digits, which PostgreSQL's segments have.
+        Monitoring tools count only names of 24 hexadecimal digits, like those of PostgreSQL's WAL segments.
         """
         logs = {replica.id: replica.machine.log for replica in self._host.replicas}
         folders = {shard: log.folder for shard, log in logs.items() if isinstance(log, RaftLog)}
@@ -38,7 +38,7 @@ def _segments(node: int, folders: dict[ShardId, Path]) -> list[ListedFile]:
     found = []
     for shard, folder in folders.items():
         for path in folder.glob("*.log"):
-            with suppress(FileNotFoundError):  # the log was cut meanwhile, or its replica was removed
+            with suppress(FileNotFoundError):  # the log was truncated meanwhile, or its replica was removed
                 status = path.stat()
                 name = f"{node:08X}{shard:08X}{int(path.stem):08X}"
                 found.append(ListedFile(name, status.st_size, status.st_mtime_ns // 1000))

@@ -1,14 +1,16 @@
-"""LISTEN and NOTIFY between processes.
+"""Implements LISTEN and NOTIFY across processes.
 
-Each process tells all others which channels it listens to, and a committing process sends notifications to those that
-want them. An older process that has not named its channels yet gets all.
+Each process sends all others the channels that it listens to, and a committing process sends notifications to those
+that want them. A process that joined earlier and has not sent its channels yet receives all notifications.
 
-These processes also learn of each commit beforehand, so that they can keep the order of `commit_order`. A commit may be
-under way when a process names a new channel. Its sender then announces it late, and follows that with a receipt.
-Release 0.6.0 ignores announcements and receipts, because they are messages of its own kinds without any content.
+Each commit is also announced to those processes in advance, so that they can deliver in commit order (`commit_order`).
+A commit may already be in progress when a process starts listening to a new channel. The committing process then
+announces it late, and afterwards sends a *receipt*, which confirms that all such commits have been announced. Release
+0.6.0 ignores announcements and receipts, because they use its own message types with empty content.
 
-Invariant: a listener gets every notification that is committed after its LISTEN was answered, or its session is ended.
-A process may die between a commit and its notifications, so its death ends all listeners unless it has said goodbye.
+Invariant: a listener either receives every notification that is committed after its LISTEN was acknowledged, or its
+session is terminated. A process can die between a commit and sending its notifications, so its death terminates all
+listeners unless it has sent `Goodbye`.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ GOODBYE_SECONDS: Final = 1.0
 
 
 class Listens(msgspec.Struct, array_like=True, tag=1):
-    """The sender begins or ceases to listen to channels, each with its database. Its first message names all."""
+    """The sender starts or stops listening to these (database, channel) pairs. Its first message lists all."""
 
     channels: list[tuple[str, str]]
     on: bool
@@ -51,26 +53,26 @@ class Listens(msgspec.Struct, array_like=True, tag=1):
     """Whether the sender announces its commits, and sends receipts. Release 0.6.0 does neither."""
     wants_receipt: bool = False
     is_receipt: bool = False
-    """The sender has announced all its commits on the channels of the oldest message that wants a receipt."""
+    """Confirms that the sender has announced all its commits on the channels of the oldest receipt request."""
 
 
 class Piece(msgspec.Struct, array_like=True, tag=2):
-    """Some notifications of a transaction. Listeners get all of them together, after the last piece.
+    """Part of a transaction's notifications. Listeners receive all of them together, after the last piece.
 
-    A commit's first piece is empty, and announces it. An empty last piece withdraws the announcement.
+    A commit's first piece is empty, and serves as its announcement. An empty last piece withdraws the announcement.
     """
 
     database: str
     notifications: list[Notification]
     last: bool
     commit: int = 0
-    """The sender's number for the commit, in its announcement and in its last piece."""
+    """The sender's id for the commit, set in the announcement and in the last piece."""
     timestamp: int = 0
     """The commit timestamp, in the last piece. Release 0.6.0 sends none."""
 
 
 class Goodbye(msgspec.Struct, array_like=True, tag=3):
-    """The sender has sent all its notifications, and commits no more."""
+    """The sender has sent all its notifications, and will not commit any more."""
 
 
 Message = Listens | Piece | Goodbye
@@ -79,14 +81,14 @@ NOTIFY: Final = Method("session.notify", tuple[int, list[Message]], NOTHING, BAT
 
 
 class _Peer:
-    """Another process's channels, what is expected from it, and whether it has said goodbye."""
+    """The state of another process: its channels, its expected commits, and whether it has sent `Goodbye`."""
 
     def __init__(self, channels: set[tuple[str, str]] | None) -> None:
         self.channels = channels
-        """None: it may listen to any."""
+        """None if its channels are not known yet, so it may be listening to any."""
         self.announces = True
         self.commits: set[int] = set()
-        """The numbers of its announced commits."""
+        """The ids of its announced commits."""
         self.receipts: deque[_Receipt] = deque()
         self.arriving = Sent()
         self.left = False
@@ -98,28 +100,31 @@ class _Peer:
 
 
 class _Receipt:
-    """A receipt that has yet to come. It stands for the commits that will be announced late, and has their floor."""
+    """An outstanding receipt.
+
+    It is a placeholder for the commits that will be announced late, and holds their floor.
+    """
 
     def __init__(self, floor: int) -> None:
         self.floor = floor
 
 
 class ClusterChannels(Channels):
-    """The listeners of one process, joined to those of the others."""
+    """The listeners of one process, connected to those of the other processes."""
 
     def __init__(self, membership: Membership) -> None:
         super().__init__()
         self._membership = membership
         self._peers: dict[int, _Peer] = {}
         self._commits: dict[Outgoing, dict[int, int]] = {}
-        """The commits that are under way. Each has the numbers of its announcements, by receiver."""
+        """The commits in progress, each with the ids of its announcements by receiver."""
         self._numbers = count(1)
         self._links: Links[Message] = Links(membership, NOTIFY, BATCH_MAX, self._receive)
         self._greet(may_listen=True)
         membership.listeners.append(self._on_roster)
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
-        """Tell the other processes that a channel has its first listener here, or has lost its last."""
+        """Notify the other processes that a channel has gained its first local listener or lost its last."""
         for incarnation in self._staying():
             peer = self._peers[incarnation]
             if wants_receipt := on and peer.announces:
@@ -129,7 +134,7 @@ class ClusterChannels(Channels):
             self._links.send(incarnation, message)
 
     def announced(self) -> Deliveries:
-        """Return the deliveries after which all other processes know the channels of this one."""
+        """Return the deliveries that must complete before all other processes know this one's channels."""
         return self._deliveries(self._staying())
 
     def is_wanted_elsewhere(self, outgoing: Outgoing) -> bool:
@@ -137,7 +142,7 @@ class ClusterChannels(Channels):
         return bool(self._peers) and any(self._peers[one].wanted(outgoing) for one in self._staying())
 
     def prepare(self, outgoing: Outgoing, transaction: Transaction) -> Deliveries:
-        """Announce a commit here, and to the processes that listen."""
+        """Announce a commit locally and to the processes that are listening."""
         super().prepare(outgoing, transaction)
         announced = self._commits.setdefault(outgoing, {})
         if not self._peers:
@@ -153,7 +158,7 @@ class ClusterChannels(Channels):
             self._links.send(incarnation, Piece(outgoing.database, [], last=False, commit=number))
 
     def conclude(self, outgoing: Outgoing, sender: SessionChannels | None, *, committed: bool) -> Deliveries:
-        """Give a transaction's outcome to the listeners here, and send it to the processes that expect it."""
+        """Deliver a transaction's outcome to the local listeners, and send it to the processes that expect it."""
         announced = self._commits.pop(outgoing, None)
         deliveries = super().conclude(outgoing, sender, committed=committed)
         if not announced:
@@ -172,7 +177,7 @@ class ClusterChannels(Channels):
         return deliveries
 
     async def close(self) -> None:
-        """Say goodbye to the other processes, unless a commit with notifications is undecided."""
+        """Send `Goodbye` to the other processes, unless a commit with notifications is undecided."""
         try:
             if not self.undecided and self._membership.held():
                 for incarnation in self._staying():
@@ -185,14 +190,14 @@ class ClusterChannels(Channels):
             await super().close()
 
     def _staying(self) -> list[int]:
-        """Return the other processes that have not said goodbye."""
+        """Return the other processes that have not sent `Goodbye`."""
         return [incarnation for incarnation, peer in self._peers.items() if not peer.left]
 
     def _deliveries(self, incarnations: Iterable[int]) -> Deliveries:
         return [delivery for delivery in map(self._links.delivery, incarnations) if delivery is not None]
 
     def _on_roster(self) -> None:
-        """Greet new processes. If one has left the roster without a goodbye, end the listeners here."""
+        """Handle a roster change. If a process has left without `Goodbye`, terminate the local listeners."""
         roster = self._membership.roster
         gone = [self._peers.pop(incarnation) for incarnation in list(self._peers) if incarnation not in roster]
         if not all(peer.left for peer in gone):
@@ -202,7 +207,7 @@ class ClusterChannels(Channels):
         self._greet(may_listen=False)
 
     def _greet(self, *, may_listen: bool) -> None:
-        """Name all channels to the new processes. The LISTEN of one that has joined after this one waits for it."""
+        """Send all local channels to new processes. A LISTEN in a process that joined later waits to reach this one."""
         for incarnation in self._membership.roster:
             if incarnation not in self._peers and incarnation != self._membership.incarnation:
                 self._peers[incarnation] = _Peer(None if may_listen else set())
@@ -251,7 +256,7 @@ class ClusterChannels(Channels):
         if piece.last:
             sent, peer.arriving = peer.arriving, Sent()
             peer.commits.discard(piece.commit)
-            # Without a timestamp, a commit at least follows all that were answered before it began.
+            # Without a timestamp, at least order the commit after all that were acknowledged before it began.
             self._arrive((peer, piece.commit), piece.database, sent, piece.timestamp or self.order.newest)
         elif piece.commit:
             peer.commits.add(piece.commit)

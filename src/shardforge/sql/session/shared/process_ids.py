@@ -1,4 +1,4 @@
-"""The process ids of sessions. Each names its node (`ids.node_of_session`), so it is unique in the cluster."""
+"""Allocates session process ids. Each encodes its node (`ids.node_of_session`), so it is unique in the cluster."""
 
 from __future__ import annotations
 
@@ -9,16 +9,17 @@ from shardforge.errors import NetworkError
 from shardforge.ids import SESSION_NODES, SESSIONS_PER_NODE
 
 _STALE_BIT: Final = SESSION_NODES * SESSIONS_PER_NODE
-"""This bit is set in the ids of sessions for stale reads.
+"""This bit is set in the ids of stale-read sessions.
 
-Their catalog also has the temporary schemas of the other sessions, and an equal id would make one of these their own.
+Their catalog includes the temporary schemas of ordinary sessions, so with an equal id they would treat one of those
+schemas as their own.
 """
 _STRIDE: Final = 4099
-"""Each incarnation counts from another place, so that a restarted node does not repeat its last ids at once."""
+"""Each incarnation starts at a different offset, so that a restarted node does not immediately reuse its ids."""
 
 
 class ProcessIds:
-    """Gives out the process ids of one instance."""
+    """Allocates the process ids of one instance."""
 
     def __init__(self, node: int = 1, incarnation: int = 1) -> None:
         """`incarnation` is 0 for an instance that serves stale reads."""
@@ -26,12 +27,12 @@ class ProcessIds:
         self._base = (node - 1) * SESSIONS_PER_NODE + (0 if incarnation else _STALE_BIT)
         self._last = max(incarnation - 1, 0) * _STRIDE
         self.reserved: set[int] = set()
-        """No new session gets these ids, because temporary schemas of earlier sessions are named after them."""
+        """Ids that must not be reused yet, because temporary schemas of earlier sessions are named after them."""
 
     def take(self, used: Container[int]) -> int:
         """Return an id for a new session, which is neither `used` nor reserved. Raises: 53300."""
         if self._node > SESSION_NODES:
-            raise NetworkError(f"a node with an id above {SESSION_NODES} takes no clients", "53300")
+            raise NetworkError(f"a node with an id above {SESSION_NODES} cannot accept clients", "53300")
         for _ in range(SESSIONS_PER_NODE):
             self._last = self._last % (SESSIONS_PER_NODE - 1) + 1
             number = self._base + self._last

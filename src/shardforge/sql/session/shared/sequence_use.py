@@ -1,7 +1,7 @@
-"""Keeps a session's use of a sequence apart from the transactions that change its definition.
+"""Serializes a session's use of a sequence against transactions that change its definition.
 
-ALTER SEQUENCE copies the position to a new storage. If the old storage gave out a value after that, the new one would
-give it out again.
+ALTER SEQUENCE copies the sequence's position to new storage. If a value were allocated from the old storage after that,
+the new storage would return it again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.session.process import Process
 
 
 class SequenceUse:
-    """Gives the catalog's sequences what they need of one session. It implements `SequenceUser`."""
+    """Implements `SequenceUser`, the interface through which the catalog's sequences use a session."""
 
     def __init__(self, process: Process, locks: TableLocks, catalog: Callable[[], CatalogSnapshot]) -> None:
         self._process = process
@@ -29,14 +29,14 @@ class SequenceUse:
         return self._process.statement_us
 
     def find(self, oid: int) -> Sequence | None:
-        """Return the sequence as the session's catalog defines it now, or None if there is none."""
+        """Return the sequence's current definition in the session's catalog, or None if there is none."""
         return self._catalog().sequence_by_id(oid)
 
     async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
-        """Call `use` with the sequence's definition, under a lock that keeps DDL from changing it.
+        """Call `use` with the sequence's definition, holding a lock that blocks DDL on it.
 
-        PostgreSQL keeps this lock until the transaction ends. Here it is released at once, since most values are taken
-        without it.
+        PostgreSQL holds this lock until the transaction ends. Here it is released immediately, since most values are
+        allocated without taking it at all.
         """
         locks, owner, settings = self._locks, self._process.lock_owner, self._process.settings
         before = owner.held.get(oid, 0)

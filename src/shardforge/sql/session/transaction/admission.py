@@ -1,16 +1,16 @@
-"""The admission of a statement: the one check that its plan fits the rows that it will read (rules R8 and R9).
+"""Implements *admission*: the check that a statement's plan matches the rows that it will read (rules R8 and R9).
 
-A statement is admitted when the user may run it, its tables are locked, and its plan was made of the definitions that
-go with its snapshot. The ordinary way waits for that (`admit`). A fast path declines if it would have to wait
-(`try_admit`). At READ COMMITTED it has no snapshot, so it must ask again whenever it has waited for a leader
-(`is_still_admitted`).
+A statement is admitted when the user may run it, its tables are locked, and its plan was built from the definitions
+that match its snapshot. This is the only module that checks this. The general path waits until that is true (`admit`).
+A fast path declines if it would have to wait (`try_admit`). At READ COMMITTED a fast path has no snapshot, so it must
+check again after every wait for a leader (`is_still_admitted`).
 
-The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Allocating
-the snapshot brings this process's catalog up to it (`Transaction.definitions`). If that changes anything, the statement
-is planned again.
+The plan comes first, because it lists the tables to lock, and the snapshot must be newer than those locks. Allocating
+the snapshot brings this process's catalog up to that timestamp (`Transaction.definitions`). If that changes anything,
+the statement is replanned.
 
-A statement that reads at a past timestamp also needs the rights of that time (`reading/rights.py`).
-A query that scans no table has no snapshot to bring the catalog up to date, so it relies on the process's lease.
+A statement that reads at a past timestamp also needs the privileges at that time (`reading/rights.py`). A query that
+scans no table takes no snapshot that would update the catalog, so it relies on the process's lease instead.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from shardforge.sql.session.transaction.table_locks import locked, try_lock_tabl
 from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
 
 ALLOCATIONS_MAX: Final = 4
-"""If DDL overtakes four snapshots of one statement, it runs at the last of them with the newer catalog."""
+"""If DDL commits after each of this many snapshots, the statement runs at the last one with the newer catalog."""
 
 
 def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) -> ExecContext | None:
-    """Admit a statement to a fast path and return its context, or None if that would take waiting. Raises: 42501.
+    """Admit a statement to a fast path and return its context, or None if that needs waiting. Raises: 42501.
 
-    A query outside a transaction need not lock its tables, as long as no table of this process is locked exclusively.
+    A query outside a transaction need not lock its tables, as long as no table in this process is locked exclusively.
     """
     catalog, transaction = session.instance.catalog, session.open_transaction
     if catalog.has_pending_ddl() or (session.stale is not None and not session.stale.try_ready()):
@@ -44,9 +44,9 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     if session.needs_row_check() or (_scans_nothing(prepared) and not _trusts_catalog(session)):
         return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
-        return None  # its tables may have to be seen as they were then (`older_snapshot`)
+        return None  # the plan may have to be adapted to the snapshot (`older_snapshot`)
     if transaction is not None and transaction.names_past and session.overlay is not None:
-        return None  # its own DDL may have given it rights that it lacked then
+        return None  # its own DDL may have granted privileges that it lacked at that time
     if locks_tables and not try_lock_tables(session, prepared.locks):
         return None
     names = session.names()
@@ -67,7 +67,7 @@ def _scans_nothing(prepared: Prepared) -> bool:
 
 
 def _trusts_catalog(session: SessionState) -> bool:
-    """Whether the catalog is certain to be as recent as the session's consistency level demands."""
+    """Whether the catalog is known to be as recent as the session's consistency level requires."""
     return session.coordinator.holds_lease() if session.stale is None else session.stale.is_recent()
 
 
@@ -78,23 +78,23 @@ async def require_recent_catalog(session: SessionState) -> None:
 
 
 def _lacks_lasting_snapshot(session: SessionState, transaction: Transaction) -> bool:
-    """Whether a transaction above READ COMMITTED has yet to take its snapshot. Even `SELECT 1` takes that."""
+    """Whether a transaction above READ COMMITTED has yet to take its snapshot. Even `SELECT 1` takes it."""
     if transaction.isolation is Isolation.READ_COMMITTED or transaction.snapshot:
         return False
     return session.stale is None and not transaction.as_of
 
 
 async def take_lasting_snapshot(session: SessionState) -> None:
-    """Let a statement without a plan take the snapshot of a transaction above READ COMMITTED."""
+    """Take the snapshot of a transaction above READ COMMITTED, on behalf of a statement without a plan."""
     transaction = session.open_transaction or session.transaction()
     if _lacks_lasting_snapshot(session, transaction):
         await transaction.read_timestamp()
 
 
 def is_still_admitted(session: SessionState) -> bool:
-    """Whether a fast path may use what it has read without a snapshot. The row may have been committed with DDL."""
+    """Whether a fast path may use a row that it read without a snapshot. DDL may have committed with that row."""
     catalog = session.instance.catalog
-    if catalog.locks.exclusive and not session.lock_owner.held:  # DDL need not wait for a query without table locks
+    if catalog.locks.exclusive and not session.lock_owner.held:  # DDL does not wait for a query without table locks
         return False
     return catalog.is_in_force() and session.has_same_catalog()
 
@@ -102,7 +102,7 @@ def is_still_admitted(session: SessionState) -> bool:
 async def admit(
     session: SessionState, prepared: Prepared, context: ExecContext, params: Sequence[Any] | None = None
 ) -> Prepared:
-    """Admit a statement to the ordinary way, and give its context the transaction. It may have been planned again."""
+    """Admit a statement to the general path, and attach the transaction to its context. May replan the statement."""
     session.check_privileges(prepared)
     stale = session.stale
     if stale is not None:
@@ -117,7 +117,7 @@ async def admit(
         prepared = await made_ready(session, prepared, transaction, params)
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
-        prepared = session.runner.with_partitions(prepared, params)  # a table of that time may have been partitioned
+        prepared = session.runner.with_partitions(prepared, params)  # a table may have been partitioned at that time
         session.check_privileges(prepared)
     await session.audit_use(prepared.kind, prepared.needs)
     return prepared
@@ -126,9 +126,9 @@ async def admit(
 async def made_ready(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None = None
 ) -> Prepared:
-    """Lock the statement's tables, take its snapshot, and return it with a plan that sees them as that snapshot does.
+    """Lock the statement's tables, take its snapshot, and return it with a plan that matches that snapshot.
 
-    If its `params` are given, an UPDATE of one row in a cluster may lock that row in place of taking a snapshot.
+    If `params` are given, a single-row UPDATE in a cluster may lock that row instead of taking a snapshot.
     """
     catalog = session.instance.catalog
     prepared = await locked(session, prepared, params)
@@ -156,7 +156,7 @@ async def made_ready(
 async def _admitted_to_past(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None
 ) -> Prepared:
-    """Check a locked statement against the definitions and the rights of the time that it reads."""
+    """Check a locked statement against the definitions and privileges at the time that it reads."""
     store, past = session.instance.catalog, None
     while True:
         if transaction.as_of:
@@ -173,7 +173,7 @@ async def _admitted_to_past(
         past = past or await session.past_catalog()
         if session.is_current(prepared):
             break
-        prepared = await locked(session, prepared, params)  # DDL came during the wait
+        prepared = await locked(session, prepared, params)  # DDL committed during the wait
     if past is not None:
         tables = [use.table for use in prepared.locks]
         rights.require(session.reader(), prepared.needs, tables, session.catalog, past, is_past=True)
@@ -183,7 +183,10 @@ async def _admitted_to_past(
 async def _lock_only_row(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any]
 ) -> bool:
-    """Lock the only row of an UPDATE, and say whether the plan suits it. The lock brings the catalog up to the row."""
+    """Lock the only row of an UPDATE, and return whether the plan is valid for it.
+
+    Acquiring the lock brings the catalog up to the row's timestamp.
+    """
     if prepared.executable is None or session.coordinator.is_alone or session.read_only or not transaction.sees_newest:
         return False
     lock = prepared.executable.only_lock(session.context(), params)
@@ -198,7 +201,7 @@ def _needs_snapshot(session: SessionState, prepared: Prepared, transaction: Tran
 
 
 class Replanner:
-    """It admits a statement again that has to begin again with a new snapshot."""
+    """Readmits a statement that must be retried with a new snapshot."""
 
     def __init__(self, session: SessionState, prepared: Prepared, executable: Executable) -> None:
         self.executable = executable
@@ -208,7 +211,7 @@ class Replanner:
         self._defined = session.instance.catalog.defined
 
     async def renew(self, transaction: Transaction) -> bool:
-        """Take the new snapshot, and return whether DDL has given the statement another plan."""
+        """Take the new snapshot, and return whether DDL has caused the statement to be replanned."""
         if transaction.snapshot:
             return False
         session, before = self._session, self._prepared
@@ -221,7 +224,7 @@ class Replanner:
         except ReshapedError:
             raise serialization_failure(cause="change of a definition") from None
         executable = self._prepared.executable
-        if executable is None:  # a rule was made meanwhile
+        if executable is None:  # a rule was created concurrently
             raise serialization_failure(cause="change of a definition")
         self.executable, self._defined = executable, session.instance.catalog.defined
         await session.audit_use(self._prepared.kind, self._prepared.needs)

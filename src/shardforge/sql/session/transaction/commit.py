@@ -1,4 +1,4 @@
-"""The steps of a session's commit that deal with cancellation, with DDL, and with an outcome that is not known yet.
+"""The steps of a session's commit that handle cancellation, DDL, and an outcome that is not yet known.
 
 `TransactionControl.commit` calls them in order: `decide`, then `publish` or `finish_in_background`, then `conclude`.
 """
@@ -20,13 +20,13 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.lone_change import LoneChange
 
 DECISION_SECONDS: Final = 1.0
-"""How long a cancelled commit may still take to be decided. A majority that can be reached needs milliseconds."""
+"""How long a cancelled commit still waits for its decision. A reachable quorum needs only milliseconds."""
 
 
 async def decide(instance: Instance, transaction: Transaction, parked: Parked | None) -> bool:
-    """Commit the transaction, and return whether the commit was cancelled too late to stop it.
+    """Commit the transaction, and return whether a cancellation arrived too late to stop it.
 
-    A cancelled commit still waits a moment for its decision. It raises the cancellation if the transaction did not
+    A cancelled commit still waits briefly for its decision. It raises the cancellation if the transaction did not
     commit, and 40003 if there is no decision in time.
     """
     cancelled: asyncio.CancelledError | None = None
@@ -45,9 +45,10 @@ async def decide(instance: Instance, transaction: Transaction, parked: Parked | 
 
 
 async def await_decision(instance: Instance, transaction: Transaction | LoneChange) -> None:
-    """Wait a moment for the decision on a cancelled commit.
+    """Wait up to `DECISION_SECONDS` for the decision on a cancelled commit.
 
-    A process without a lease does not wait. It may have been declared dead, and its sessions must end at once.
+    A process without a lease does not wait, because it may have been declared dead and its sessions must end
+    immediately.
     """
     if not transaction.undecided or not instance.store.coordinator.holds_lease():
         return
@@ -64,7 +65,7 @@ async def await_decision(instance: Instance, transaction: Transaction | LoneChan
 def publish(session: SessionState, transaction: Transaction, logged: Revision) -> asyncio.Task[None] | None:
     """Install a committed transaction's definitions, and unlock its tables.
 
-    Returns the task that tells the other processes, unless only temporary objects have changed.
+    Returns the task that notifies the other processes, or None if only temporary objects have changed.
     """
     catalog, overlay = session.instance.catalog, session.overlay
     assert overlay is not None, "its changes were logged"
@@ -75,10 +76,10 @@ def publish(session: SessionState, transaction: Transaction, logged: Revision) -
 
 
 async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> bool:
-    """Call `end` for a committed transaction, and so free its advisory locks, once all processes have its DDL.
+    """Call `end` for a committed transaction, which releases its advisory locks, once all processes have its DDL.
 
-    Return whether the wait was cancelled. The cancellation is not raised, because the client would conclude that
-    nothing was committed. Raises: 40003 if the other processes take long after a cancellation.
+    Returns whether the wait was cancelled. The cancellation is not raised, because the client would conclude that
+    nothing was committed. Raises: 40003 if, after a cancellation, the other processes do not respond in time.
     """
     cancelled = False
     try:
@@ -99,9 +100,9 @@ async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., A
 
 
 async def given_back(session: SessionState) -> None:
-    """Wait until other processes have the table locks and the values of sequences that the session has given up.
+    """Wait until other processes have received the table locks and sequence values that the session released.
 
-    The client's next NOWAIT or nextval at another node counts on that. Safety does not depend on it, so the wait is
+    The client's next NOWAIT or nextval on another node relies on that. It is not needed for safety, so the timeout is
     short.
     """
     answers, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
@@ -114,7 +115,7 @@ async def given_back(session: SessionState) -> None:
 
 
 def keep_tables(session: SessionState, change: LoneChange) -> None:
-    """Keep the table locks of an undecided lone change until it is decided, while the session goes on."""
+    """Hold the table locks of an undecided single-row write until it is decided, while the session continues."""
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     locks = session.instance.catalog.locks
     change.on_end = lambda _: locks.release_all(owner)
@@ -127,10 +128,10 @@ def finish_in_background(
     advisory: SessionLocks,
     drop_temporary: Callable[[], None],
 ) -> None:
-    """Let the session go on while its commit is undecided. The locks and notifications stay until the decision.
+    """Let the session continue while its commit is undecided. Locks and notifications are held until the decision.
 
-    A transaction that got one of the locks now would not know of an index that the commit may yet bring. If the outcome
-    is never learned, the locks stay until this process's membership ends, and no listener is notified.
+    A transaction that acquired one of the locks now would be unaware of an index that the commit may still add. If the
+    outcome never becomes known, the locks are held until this process's membership ends, and no listener is notified.
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     catalog = session.instance.catalog
@@ -144,7 +145,7 @@ def finish_in_background(
         unlock()
         if notify is not None:
             notify(committed)
-        if session.ended:  # when it closed, it could not see the temporary tables of this commit
+        if session.ended:  # it could not see this commit's temporary tables when it closed
             drop_temporary()
 
     transaction.on_end = ended

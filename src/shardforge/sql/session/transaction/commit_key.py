@@ -1,12 +1,13 @@
-"""Exactly-once commits: what `SET LOCAL shardforge.commit_key = '...'` means to a session.
+"""Implements exactly-once commits, which a client requests with `SET LOCAL shardforge.commit_key = '...'`.
 
-SET LOCAL claims the key at once, so that an earlier attempt still under way is waited for and its outcome told before
-the transaction's own statements run; COMMIT claims it in any case (`set_config` cannot wait) and decides. A
-transaction that finds its key committed is rolled back and answered COMMIT, with a notice of SQLSTATE 01S00. If it
-may have shown its own writes to the client, its COMMIT fails instead (2DS00).
+The key is an idempotency key. SET LOCAL claims it immediately, so that the session waits for any earlier attempt that
+is still in progress, and reports its outcome before the transaction's own statements run. COMMIT claims it in any case
+(`set_config` cannot wait), and makes the final decision. A transaction whose key is already committed is rolled back,
+but the client receives COMMIT with a notice of SQLSTATE 01S00. If the client may have seen the transaction's own
+writes, COMMIT fails instead (2DS00).
 
-Another transaction's use of the key is refused: one that writes to a table that the first did not write to. Users and
-databases have keys of their own.
+Reusing a key for a different transaction is rejected. That is detected when the second transaction writes to a table
+that the first did not. Keys are scoped by user and database.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from shardforge.txn.transaction import Transaction
 
 
 async def announce(session: SessionState) -> None:
-    """The key has been set: hold it, and say so if a transaction has been committed with it."""
+    """Claim a key that has just been set, and notify the client if a transaction has already committed with it."""
     key = session.settings.commit_key
     if not key or session.read_only:
         return
@@ -39,12 +40,12 @@ async def announce(session: SessionState) -> None:
             COMMITTED_BEFORE,
             f'a transaction with {COMMIT_KEY} "{key}" has been committed already',
             detail=_when(found.timestamp),
-            hint="COMMIT will discard what this one does.",
+            hint="COMMIT will discard this transaction's changes.",
         )
 
 
 def check_used(session: SessionState, transaction: Transaction | None) -> None:
-    """Raises: 25P01 if a statement outside a block has only set a key. The client takes it for that of the next one."""
+    """Raise 25P01 if an implicit transaction only set a key, which the client would assume applies to the next."""
     if not session.settings.commit_key or session.shares_transaction or session.lock_owner.held:
         return
     if transaction is None or not transaction.has_written:
@@ -53,9 +54,9 @@ def check_used(session: SessionState, transaction: Transaction | None) -> None:
 
 
 async def committed_before(session: SessionState, transaction: Transaction) -> bool:
-    """At COMMIT: whether the key's transaction is committed already, so that this one must not be.
+    """At COMMIT, return whether the key is already committed, in which case this transaction must not commit.
 
-    Raises: QueryError 22023 when that was another transaction.
+    Raises: QueryError 22023 if the key was used by a different transaction.
     """
     key = session.settings.commit_key
     if not key or transaction.read_only:
@@ -75,9 +76,9 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
 
 
 async def is_failed_repetition(session: SessionState, error: DatabaseError) -> bool:
-    """Whether a statement has failed in a transaction that was committed before, as an INSERT of the same key does.
+    """Whether a statement failed in a retry of an already committed transaction, as a repeated INSERT does.
 
-    Raises: QueryError 22023 when that was another transaction.
+    Raises: QueryError 22023 if the key was used by a different transaction.
     """
     transaction = session.open_transaction
     if error.reaction is not Reaction.FIX_STATEMENT or transaction is None:
@@ -86,7 +87,7 @@ async def is_failed_repetition(session: SessionState, error: DatabaseError) -> b
 
 
 def check_nothing_shown(session: SessionState) -> None:
-    """Raises: 2DS00 if the client of a repeated transaction has got rows that it would take for stored."""
+    """Raise 2DS00 if the client of a discarded retry has received rows that it would assume were stored."""
     if session.has_shown_writes:
         raise QueryError(
             f'a transaction with {COMMIT_KEY} "{session.settings.commit_key}" was committed before',
@@ -97,7 +98,7 @@ def check_nothing_shown(session: SessionState) -> None:
 
 
 def record(session: SessionState, transaction: Transaction) -> None:
-    """Let the key be committed with the transaction; one that has written nothing needs no record."""
+    """Write the key's record in the transaction. A transaction without writes needs no record."""
     if session.settings.commit_key and transaction.has_written:
         # Tables whose rows were only locked are recorded too, so a retry may write to them.
         remember(transaction, _place(session), KeyRecord(_tables_locked(session, TableLockMode.ROW_SHARE)))
@@ -118,7 +119,7 @@ def _check_same(session: SessionState, key: str, found: Committed) -> None:
     raise QueryError(
         f'{COMMIT_KEY} "{key}" belongs to another transaction',
         "22023",
-        detail=f"That one did not write to all the tables that this one does. {_when(found.timestamp)}",
+        detail=f"That transaction did not write to all the tables that this one writes to. {_when(found.timestamp)}",
         hint="Use a new key for each transaction.",
     )
 

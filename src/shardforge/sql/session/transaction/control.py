@@ -1,10 +1,10 @@
-"""The end of a session's transaction: COMMIT, ROLLBACK, and what a failed statement leaves of it.
+"""Ends a session's transaction: COMMIT, ROLLBACK, and the cleanup after a failed statement.
 
-`SessionState` begins a transaction when a statement needs one. `TransactionControl` ends it, and gives up all that
-the session has held for it: table locks, advisory locks, cursors, savepoints and local settings.
+`SessionState` begins a transaction when a statement needs one. `TransactionControl` ends it, and releases everything
+that the session held for it: table locks, advisory locks, cursors, savepoints and local settings.
 
-Invariant: after `fail`, the session is idle and its transaction holds nothing, or the session is in a failed block.
-A failed block holds only the locks of what a savepoint could still bring back.
+Invariant: after `fail`, the session is either idle with all transaction resources released, or in a failed transaction
+block. A failed block holds only the locks for work that ROLLBACK TO SAVEPOINT could still recover.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _TRANSACTION_ENDS: Final = {"TRANS_STMT_COMMIT", "TRANS_STMT_ROLLBACK", "TRANS_S
 
 
 class TransactionControl(SessionState):
-    """A session that can end its transactions. `Session` adds the running of statements."""
+    """A session that can end its transactions. `Session` adds statement execution."""
 
     def __init__(
         self, instance: Instance, user: str, database: str, secret: bytes, origin: Origin, settings: Settings
@@ -53,13 +53,13 @@ class TransactionControl(SessionState):
         self.timer = TransactionTimer(self)
 
     def renew(self, process_id: int, origin: Origin) -> None:
-        """Take the identity of another client, under which it holds its locks."""
+        """Reuse this session for another client, whose process id then identifies its locks."""
         super().renew(process_id, origin)
         self.advisory = SessionLocks(self)
         self.savepoints = Savepoints(self, self.advisory, self.large_objects)
 
     def discard_all(self) -> None:
-        """Carry out DISCARD ALL, apart from closing cursors and dropping temporary objects."""
+        """Run DISCARD ALL, except for closing cursors and dropping temporary objects."""
         release_all(self.prepared)
         if not self.settings.is_initial:
             self.settings.reset(SESSION)
@@ -69,9 +69,9 @@ class TransactionControl(SessionState):
         self.sequences.forget()
 
     def park_commit(self) -> Parked | None:
-        """Return the open transaction's commit as a parked statement, if it only has to hand over writes.
+        """Return the open transaction's commit as a parked statement, if it only has to submit writes.
 
-        Return None if there is more to do, or nothing was written. The caller then awaits `commit`.
+        Returns None if there is more to do, or if nothing was written. The caller must then await `commit`.
         """
         transaction = self._transaction
         if transaction is None or not transaction.has_written or not self.commits_plainly:
@@ -81,9 +81,9 @@ class TransactionControl(SessionState):
         return ParkedCommit(self, transaction)
 
     def try_end(self, *, committed: bool) -> bool:
-        """Commit or roll back at once, if no leader and no other process knows of the transaction.
+        """Commit or roll back without waiting, if no leader and no other process is involved in the transaction.
 
-        Return False if there is more to do. Nothing has changed then, and the caller awaits `commit` or `rollback`.
+        Returns False, with nothing changed, if there is more to do. The caller must then await `commit` or `rollback`.
         """
         transaction = self._transaction
         if self.status == "E" or not self.settings.fast_paths or self._has_more_to_end():
@@ -96,7 +96,7 @@ class TransactionControl(SessionState):
         return True
 
     def _has_more_to_end(self) -> bool:
-        """Whether the end of the transaction closes a cursor, or has to be told to other sessions or processes."""
+        """Whether ending the transaction closes a cursor, or requires notifying other sessions or processes."""
         if self.cursors or self.overlay is not None or self.advisory.transactional:
             return True
         channels = self.channels
@@ -117,7 +117,7 @@ class TransactionControl(SessionState):
     def try_conclude(self) -> bool:
         """End the transaction after its parked commit has succeeded.
 
-        Return False if something is left that needs waiting. `commit` then does the rest.
+        Returns False if some remaining step needs waiting. `commit` then does the rest.
         """
         self._reset(committed=True)
         if self.advisory.transactional or self.channels.deliveries or self._has_to_give_back():
@@ -130,7 +130,7 @@ class TransactionControl(SessionState):
     def conclude_alone(self) -> None:
         """End the implicit transaction after a leader has committed a `RoutedChange`.
 
-        If a function of the statement has begun a transaction in the session, that one ends in the usual way.
+        If a function in the statement has begun a transaction in the session, that transaction ends as usual.
         """
         self.has_lasting_effects = self.has_committed = True
         if self._transaction is None:
@@ -138,10 +138,10 @@ class TransactionControl(SessionState):
             self.instance.telemetry.committed(self.counts)
 
     async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
-        """Commit the open transaction and end the block. Return False if the block had failed, and was rolled back.
+        """Commit the open transaction and end the block. Returns False if the block had failed and was rolled back.
 
-        With `midway`, the statement goes on after the commit, as a procedure does. A cancellation that came too late to
-        stop the commit is then raised afterwards. `parked` is given if the commit has already been sent.
+        With `midway`, the statement continues after the commit, as a procedure does. A cancellation that came too late
+        to stop the commit is then raised afterwards. `parked` is given if the commit has already been sent.
         """
         if self.status == "E":
             await self.rollback()
@@ -161,9 +161,9 @@ class TransactionControl(SessionState):
                 if self.overlay is not None:
                     logged = await self.instance.catalog.publisher.log(transaction, self.overlay, self.lock_owner)
                 cancelled = await commit.decide(self.instance, transaction, parked)
-        except BaseException as error:  # noqa: BLE001 - it is raised again
+        except BaseException as error:  # noqa: BLE001 - re-raised below
             failure = error
-        if transaction is not None and transaction.undecided:  # also if it was answered before a majority has it
+        if transaction is not None and transaction.undecided:  # also if acknowledged before a quorum has it
             commit.finish_in_background(self, transaction, logged, self.advisory, self.runner.drop_temporary)
         if failure is not None:
             if transaction is not None and isinstance(failure, DatabaseError):
@@ -181,9 +181,10 @@ class TransactionControl(SessionState):
         return True
 
     async def _abandon(self, transaction: Transaction | None) -> None:
-        """Roll back a transaction that the session has let go of, and release all that the session held for it.
+        """Roll back a transaction that was detached from the session, and release everything held for it.
 
-        The tables are unlocked even if this is cancelled while other processes release the transaction's rows.
+        The tables are unlocked even if this is cancelled while other processes are releasing the transaction's row
+        locks.
         """
         if transaction is None:
             await self._clean_up(committed=False)
@@ -198,7 +199,7 @@ class TransactionControl(SessionState):
         await self._abandon(transaction)
 
     def _reset(self, *, committed: bool) -> None:
-        """Do the part of a transaction's end that never waits. It is safe to call this twice."""
+        """Do the part of ending a transaction that never waits. This is idempotent."""
         self.status = "I"
         self.overlay = None
         self.routines.bound = None
@@ -212,14 +213,14 @@ class TransactionControl(SessionState):
         if self.stale is not None:
             self.stale.ended()
         self.settings.end_transaction(committed=committed)
-        if self.settings.transaction_timeout_ms:  # a script or a procedure goes on with the next transaction
+        if self.settings.transaction_timeout_ms:  # a script or procedure continues with the next transaction
             self.timer.restart()
         if self._context is not None:
             self._context.transaction_ended()
         self.adopt_transaction_defaults()
 
     async def _clean_up(self, *, committed: bool) -> None:
-        """Do all that follows a commit or a rollback: `_reset`, and then the steps that may wait."""
+        """Clean up after a commit or rollback: `_reset`, followed by the steps that may wait."""
         self._reset(committed=committed)
         if self.advisory.transactional:
             await self.advisory.rollback_to(0)
@@ -232,7 +233,7 @@ class TransactionControl(SessionState):
             await commit.given_back(self)
 
     def _has_to_give_back(self) -> bool:
-        """Whether the session has table locks or unused values of sequences to give back to other processes."""
+        """Whether the session has table locks or unused sequence values to return to other processes."""
         return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
 
     def _unlock(self) -> None:
@@ -243,18 +244,18 @@ class TransactionControl(SessionState):
             self.large_objects.close_since(frozenset())
 
     def try_finish_implicit(self) -> bool:
-        """Do `finish_implicit` if that needs no waiting. Return False if the implicit transaction is still open."""
+        """Do `finish_implicit` if that needs no waiting. Returns False if the implicit transaction is still open."""
         return not self.has_implicit_transaction or self.try_end(committed=True)
 
     async def finish_implicit(self) -> None:
-        """Commit the implicit transaction, if there is one. A block stays open."""
+        """Commit the implicit transaction, if there is one. A transaction block stays open."""
         if self.has_implicit_transaction:
             await self.commit()
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
-        """Return the error to report for a failed statement: `error`, or the loss of row locks that may have caused it.
+        """Return the error to report for a failed statement: `error`, or a loss of row locks that may have caused it.
 
-        Call this before `fail`, which lets go of the transaction.
+        Call this before `fail`, which detaches the transaction.
         """
         if has_stored_types(error):
             name_types(error, self.catalog, self.search_path)
@@ -263,8 +264,8 @@ class TransactionControl(SessionState):
     async def fail(self) -> None:
         """Clean up after a statement has failed.
 
-        An implicit transaction is rolled back. A block becomes a failed block, which accepts only its end or ROLLBACK
-        TO. It releases at once whatever no savepoint can bring back.
+        An implicit transaction is rolled back. A transaction block enters the failed state, in which it accepts only
+        ROLLBACK TO or a statement that ends it. Anything that no savepoint can recover is released immediately.
         """
         if self.status == "I":
             await self.rollback()
@@ -286,7 +287,7 @@ class TransactionControl(SessionState):
 
 
 class ParkedCommit(Parked):
-    """A commit that only hands over the writes. `TransactionControl.commit` takes over if its end has to wait."""
+    """A commit that only submits writes. `TransactionControl.commit` takes over if finishing it needs waiting."""
 
     def __init__(self, session: TransactionControl, transaction: Transaction) -> None:
         super().__init__()
@@ -295,33 +296,33 @@ class ParkedCommit(Parked):
         self._process: CommitProcess | None = None
 
     def send(self) -> None:
-        """Take the transaction from the session, and begin to commit it."""
+        """Detach the transaction from the session, and start committing it."""
         self._session.take_back(None)
         self._process = self._session.coordinator.commit(self.transaction, self.wake)
 
     def give_up(self) -> None:
-        """Stop retrying the commit. An attempt that is under way goes on."""
+        """Stop retrying the commit. An attempt that is in flight continues."""
         assert self._process is not None, "it was sent"
         self._process.abandon()
 
     def try_finish(self) -> Outcome | None:
         """End the session's transaction if the commit is decided and nothing else needs waiting.
 
-        A commit that was answered before a majority has it must keep its table locks (rule R7), so `finish` ends that
-        one.
+        A commit that was acknowledged before reaching a quorum must keep its table locks (rule R7), so `finish` handles
+        that case.
         """
         return _COMMITTED if self.transaction.committed and run_to_end(self._session.try_conclude) else None
 
     async def finish(self) -> Outcome | None:
-        """End the session's transaction, whether the commit has succeeded, has failed or is undecided."""
+        """End the session's transaction, whether the commit succeeded, failed or is undecided."""
         await self._session.commit(parked=self)
         return _COMMITTED
 
 
 def check_failed_block(session: SessionState, node: dict[str, Any] | None) -> None:
-    """Raise 25P02 in a failed block, unless the statement ends the block or rolls back to a savepoint.
+    """Raise 25P02 in a failed transaction block, unless the statement ends it or rolls back to a savepoint.
 
-    `node` is the statement's tree, or None for a request that has no tree and is always refused there.
+    `node` is the statement's parse tree, or None for a request without one, which is always rejected in a failed block.
     """
     if session.status == "E" and (node or {}).get("TransactionStmt", {}).get("kind") not in _TRANSACTION_ENDS:
         message = "current transaction is aborted, commands ignored until end of transaction block"

@@ -1,6 +1,9 @@
-"""A session's view of transactions' numbers: its own, its snapshot, and the `xmin` of the rows that it reads.
+"""Provides a session's PostgreSQL-style transaction ids (*numbers*): its own id, its snapshot, and row `xmin`s.
 
-The methods are called amid expressions, and may wait there. So they decline every fast path.
+Numbers are assigned on demand (`txn.numbers`). A *cut* assigns one shared number to all row versions since the previous
+cut whose transactions have no number of their own.
+
+These methods are called during expression evaluation and may wait, so they make every fast path decline.
 """
 
 from __future__ import annotations
@@ -26,21 +29,21 @@ from shardforge.txn.numbers.calls import NEXT, SNAPSHOT, STATUS, Status
 from shardforge.txn.numbers.counter import EPOCH, Entry
 from shardforge.txn.point_reads import versions_at
 
-INTERRUPTIBLE = False  # it works on what the process's transactions share
+INTERRUPTIBLE = False  # it uses state that the process's transactions share
 
 _NO_TXN: Final = TxnId(-1)
 _UNCOMMITTED: Final = Timestamp(1 << 64)
 
 
 class SessionNumbers:
-    """The numbers of one session."""
+    """The transaction numbers as seen by one session."""
 
     def __init__(self, session: SessionState) -> None:
         self._session = session
         self._client = session.instance.store.numbers
         self._snapshot = _NO_TXN, Timestamp(0), ""
         self._newest = _NO_TXN, 0
-        """Both have the last answer, behind what it holds for."""
+        """`_snapshot` and `_newest` cache the last result, preceded by the key that it is valid for."""
 
     def _transaction(self) -> Transaction:
         transaction = self._session.open_transaction
@@ -53,9 +56,9 @@ class SessionNumbers:
         return self._session.instance.live.role is ClusterRole.STANDBY
 
     def _reads_on_after(self, error: DatabaseError) -> bool:
-        """Whether the next number may stand in for a cut that cannot be made.
+        """Whether a read may fall back to the next number after this error has prevented a cut.
 
-        Several versions of a row then share it, so a transaction that locks or writes must not see it.
+        Several versions of a row then share that number, so a transaction that locks or writes must not see it.
         """
         if error.sqlstate == "53100":
             held = self._session.lock_owner.held.values()
@@ -65,7 +68,7 @@ class SessionNumbers:
     # ---- transactions ----------------------------------------------------------------------------
 
     def own(self) -> int:
-        """The number of the session's transaction. It gets one if it has none."""
+        """Return the number of the session's transaction, assigning one if necessary."""
         transaction = self._transaction()
         if not transaction.number:
             takes_long()
@@ -73,7 +76,7 @@ class SessionNumbers:
         return transaction.number
 
     def snapshot(self) -> str:
-        """The statement's snapshot, as a value of pg_snapshot."""
+        """Return the statement's snapshot as a pg_snapshot value."""
         transaction = self._transaction()
         if self._snapshot[:2] != (transaction.id, transaction.snapshot):
             self._check_known("pg_current_snapshot")
@@ -84,18 +87,18 @@ class SessionNumbers:
         return self._snapshot[2]
 
     def status(self, number: int) -> Status:
-        """What has become of a number by now."""
+        """Return the current status of the transaction with this number."""
         self._check_known("pg_xact_status")
         return wait_here(self._client.ask(STATUS, number))
 
     def _check_known(self, function: str) -> None:
-        """Refuse where nobody knows which transactions run."""
+        """Reject the function on a standby cluster, which does not know which transactions are running."""
         takes_long()
         if self._is_standby:
-            raise unsupported(f"{function} on a standby", hint="Ask the cluster that it follows.")
+            raise unsupported(f"{function} on a standby", hint="Call it on the primary cluster.")
 
     def newest(self) -> int:
-        """The number from which ages count during this transaction."""
+        """Return the number that ages are measured from during this transaction."""
         transaction = self._transaction()
         if self._newest[0] != transaction.id:
             takes_long()
@@ -116,7 +119,7 @@ class SessionNumbers:
     # ---- rows ------------------------------------------------------------------------------------
 
     def xmins(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
-        """The xmin of stored rows that the statement has just read at its snapshot, or under their locks."""
+        """Return the xmin of stored rows that the statement has just read, at its snapshot or under their locks."""
         takes_long()
         own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
         others = [key for key, _ in pairs if key not in own]
@@ -124,14 +127,14 @@ class SessionNumbers:
         return [numbers[key] % EPOCH if key in numbers else self._own_xmin(value) for key, value in each(pairs)]
 
     def timestamps(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
-        """The commit timestamps of such rows. Those of the session's own transaction follow all others."""
+        """Return the commit timestamps of such rows. The transaction's own rows sort after all others."""
         takes_long()
         own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
         times = wait_here(self._commit_times(table, [key for key, _ in pairs if key not in own], are_locked=are_locked))
         return [times.get(key, _UNCOMMITTED) for key, _ in each(pairs)]
 
     def xmin_at_hand(self, table: Table, key: bytes, value: bytes) -> int:
-        """The xmin of a row that the statement writes or replaces."""
+        """Return the xmin of a row that the statement writes or replaces."""
         takes_long()
         transaction, codec = self._transaction(), codec_of(table)
         if may_write(transaction, key, LockStrength.NO_KEY_UPDATE) and wait_here(_written(transaction, key)) != value:
@@ -147,7 +150,7 @@ class SessionNumbers:
         return number % EPOCH if self._transaction().is_counted else _digest(value)
 
     async def _commit_times(self, table: Table, rows: Sequence[bytes], *, are_locked: bool) -> dict[bytes, Timestamp]:
-        """When stored rows were committed. They have no timestamp yet if this transaction has made their storage."""
+        """Return the commit timestamps of stored rows. There are none yet if this transaction created their storage."""
         shown = await self._shown_at(table) if rows else None
         if shown is None:
             return {}
@@ -155,7 +158,7 @@ class SessionNumbers:
         return {key: Timestamp(max(at, shown)) for key, at in zip(rows, versions, strict=True)}
 
     async def _committed(self, table: Table, rows: Sequence[bytes], *, are_locked: bool) -> dict[bytes, int]:
-        """The numbers of those stored rows that have a commit timestamp."""
+        """Return the numbers of those stored rows that have a commit timestamp."""
         times = await self._commit_times(table, rows, are_locked=are_locked)
         if not times:
             return {}
@@ -166,13 +169,13 @@ class SessionNumbers:
                 raise
             is_full = error.sqlstate == "53100"
         numbers = dict.fromkeys(rows, await self._client.next_seen())
-        if is_full:  # a copy of the rows below its snapshot would miss the older ones for ever
+        if is_full:  # otherwise a client that copies the rows below its snapshot would never see the older ones
             cut = await self._client.last_cut()
             numbers |= await self._numbers({key: at for key, at in times.items() if at <= cut}, are_locked=are_locked)
         return numbers
 
     async def _numbers(self, times: Mapping[bytes, Timestamp], *, are_locked: bool) -> dict[bytes, int]:
-        """The numbers of rows whose versions have these timestamps."""
+        """Return the numbers of rows whose versions have these timestamps."""
         transaction, is_standby = self._transaction(), self._is_standby
         known = await self._client.entries(times.values(), keeps=not is_standby)
         entries = {key: known[timestamp] for key, timestamp in times.items()}
@@ -180,10 +183,10 @@ class SessionNumbers:
         return {key: entry.number - (key in outdated) for key, entry in entries.items()}
 
     async def _shown_at(self, table: Table) -> int | None:
-        """The commit that has shown the table's storage, if any has. A load stores its rows before that commit."""
+        """Return the commit timestamp that made the table's storage visible, if any. A load stores its rows earlier."""
         catalog = self._session.catalog
         shown = (catalog.table_by_id(table.id) or table).readable_from.get(storage_number(table))
-        if shown is None and self._session.overlay is None:  # the catalog of stale reads has only the stored times
+        if shown is None and self._session.overlay is None:  # a stale-read catalog has only the stored timestamps
             [shown] = await _seen_versions(
                 self._transaction(), [descriptor_key("relation", catalog.database.id, table.id)]
             )
@@ -191,7 +194,7 @@ class SessionNumbers:
 
 
 def _digest(value: bytes) -> int:
-    """The xmin of a row whose commit a stale reader cannot find. It is odd, so it matches no current row."""
+    """Return the xmin for a row whose commit a stale reader cannot find. It is odd, so it matches no current row."""
     return crc32(value) | 1
 
 
@@ -201,7 +204,7 @@ async def _written(transaction: Transaction, key: bytes) -> bytes | None:
 
 
 async def _own_among(transaction: Transaction, keys: Sequence[bytes]) -> set[bytes]:
-    """The keys under which the running statement sees a write of its own transaction."""
+    """Return the keys for which the running statement sees a write of its own transaction."""
     if not transaction.has_written:
         return set()
     seen = {key: transaction.writes.seen(key)[0] for key in each(keys)}
@@ -224,14 +227,14 @@ async def _locked_versions(transaction: Transaction, keys: Sequence[bytes]) -> l
 
 
 async def _replaced(transaction: Transaction, entries: Mapping[bytes, Entry]) -> set[bytes]:
-    """The rows that have changed between the snapshot and their cut. Their newer versions have the cut's number."""
+    """Return the rows that changed between the snapshot and their cut, whose newer versions get the cut's number."""
     coordinator, snapshot = transaction.coordinator, transaction.snapshot
     keys = [key for key, entry in entries.items() if entry.timestamp > snapshot]
     if not keys:
         return set()
     cut = max(entries[key].timestamp for key in keys)
     coordinator.oracle.hear(cut)
-    # A stale reader holds no table lock, so DDL may have moved the rows to other keys.
+    # A stale reader holds no table locks, so DDL may have moved the rows to other keys.
     if coordinator.stale is not None and (await versions_at(coordinator, [POSITION_KEY], cut))[0][0] > snapshot:
         return set(keys)
     later = await versions_at(coordinator, keys, cut)

@@ -1,9 +1,12 @@
-"""Statements at a snapshot that is older than the catalog, which is always the newest.
+"""Handles statements whose snapshot is older than the catalog, which is always the latest.
 
-CREATE INDEX lets readers go on: one of them whose snapshot is older than the commit that brought the index's entries
-sees none of them, so that its statements are planned without the index. Rows that a rewrite or TRUNCATE gave other
-keys since cannot be seen either, and those of before are being removed: PostgreSQL shows such a table empty, we refuse.
-A transaction's own build of a large index commits batches (`ddl.backfill.writer`), which its snapshot may not see.
+CREATE INDEX does not block readers. A reader whose snapshot predates the commit of the index's entries cannot see them,
+so its statements are planned without that index. The same applies to a transaction's own build of a large index, which
+commits in batches (`ddl.backfill.writer`) that its snapshot may not see.
+
+If a table was rewritten or truncated after the snapshot, its new keys are not visible and its old keys are being
+removed. PostgreSQL shows such a table as empty. Here the statement fails with 40001.
+
 Source: PostgreSQL 15, pg_index.indcheckxmin; the manual, chapter 13.6 (Caveats).
 """
 
@@ -29,7 +32,7 @@ from shardforge.txn.coordinator import Isolation
 
 
 def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
-    """The statement without indexes that are newer than the snapshot; 40001 when rows of a table are."""
+    """Replan the statement without indexes newer than the snapshot. Raises: 40001 if a table's storage is newer."""
     _check_detached(session, prepared.locks, snapshot)
     without = without_newer_indexes(session, prepared.locks, snapshot)
     if without is None:
@@ -39,7 +42,7 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
 
 
 def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp) -> None:
-    """Raise 40001 if a table has lost a partition that the transaction has used, by DETACH CONCURRENTLY."""
+    """Raise 40001 if DETACH CONCURRENTLY has removed a partition that the transaction has used."""
     if session.transaction().isolation is Isolation.READ_COMMITTED:
         return
     catalog, held = session.catalog, session.lock_owner.held
@@ -56,7 +59,7 @@ def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: T
 def without_newer_indexes(
     session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp
 ) -> CatalogSnapshot | None:
-    """The catalog for reading these tables at the snapshot, or None if the present one suits. Raises: 40001."""
+    """Return the catalog for reading these tables at the snapshot, or None for the current one. Raises: 40001."""
     catalog, unseen = session.catalog, session.instance.catalog.unseen
 
     def is_newer(table: Table, number: int, oid: int) -> bool:

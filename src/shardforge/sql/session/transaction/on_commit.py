@@ -1,4 +1,4 @@
-"""The last work before a transaction commits: commit keys, cursors that stay, deferred checks, ON COMMIT.
+"""Runs the final steps before a transaction commits: commit keys, held cursors, deferred checks and ON COMMIT.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (PreCommit_on_commit_actions).
 """
@@ -23,9 +23,9 @@ from shardforge.txn.coordinator import Transaction
 
 
 async def before_commit(session: SessionState, transaction: Transaction | None) -> bool:
-    """The last work of a session's transaction; False: one with its key was committed before, and it is rolled back.
+    """Run the pre-commit steps. If the commit key is already committed, roll back and return False.
 
-    Raises: 23503 and similar errors; the transaction is then to be rolled back.
+    Raises: 23503 and similar errors, after which the caller must roll the transaction back.
     """
     commit_key.check_used(session, transaction)
     if transaction is not None and await commit_key.committed_before(session, transaction):
@@ -47,8 +47,8 @@ async def _hold_cursors(session: SessionState) -> None:
 
 
 async def _finish(session: SessionState, transaction: Transaction) -> None:
-    """Held cursors, deferred checks, and what ON COMMIT says."""
-    session.take_back(transaction)  # for what their functions and deferred triggers run
+    """Materialize held cursors, run deferred checks, and apply the ON COMMIT actions."""
+    session.take_back(transaction)  # their functions and deferred triggers may run statements
     try:
         await _hold_cursors(session)
         await session.context().before_commit(transaction)
@@ -58,7 +58,7 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
         schema = temporary.schema_of(session)
         if schema:
             await _obey(session, transaction, schema)
-    if session.overlay is not None and session.passes_gate:  # the node's own rewrites change no published value
+    if session.overlay is not None and session.passes_gate:  # internal rewrites change no published value
         with transaction.as_of_now():
             await finish_journal(Ddl(_LastDdl(session, transaction)))
 
@@ -66,7 +66,7 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
 async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:
     catalog, locks, fast_paths = session.catalog, session.instance.catalog.locks, session.settings.fast_paths
     schema = catalog.schema_by_name(schema_name)
-    assert schema is not None, "asked only when there is one"
+    assert schema is not None, "checked by the caller"
     tables = [t for t in catalog.relations_of_schema(schema.id) if isinstance(t, Table) and t.on_commit]
     for table in tables:
         if table.on_commit == "delete":
@@ -78,12 +78,12 @@ async def _obey(session: SessionState, transaction: Transaction, schema_name: st
         elif not locks.holds(session.lock_owner, table.id, TableLockMode.ROW_EXCLUSIVE):
             continue  # nothing was written
         elif session.catalog.table_by_id(table.id) is None or table.partitioning is not None:
-            continue  # it went with its parent, or has no rows of its own
+            continue  # it was dropped with its parent, or has no rows of its own
         elif transaction.writes.large or not EMPTY_BY_DELETE.allows(features_of_table(table), fast_paths=fast_paths):
             transaction.begin_statement()
             await empty_at_commit(_LastDdl(session, transaction), table)
         else:
-            # Unlike TRUNCATE, this changes no descriptor: plans stay valid from transaction to transaction.
+            # Unlike TRUNCATE, this changes no descriptor, so cached plans stay valid across transactions.
             prepared = session.runner.prepare(f"DELETE FROM ONLY {name}")
             assert prepared is not None, "a statement"
             assert prepared.executable is not None, "a DELETE is planned"
@@ -94,7 +94,7 @@ async def _obey(session: SessionState, transaction: Transaction, schema_name: st
 
 
 def _check_references(session: SessionState, table: Table) -> None:
-    """Raise 0A000 when a table that keeps its rows refers to this one, which loses them."""
+    """Raise 0A000 if this ON COMMIT DELETE ROWS table is referenced by a table that keeps its rows."""
     for oid in table.referenced_by:
         other = session.catalog.table_by_id(oid)
         if other is not None and other.on_commit != "delete":
@@ -107,7 +107,7 @@ def _check_references(session: SessionState, table: Table) -> None:
 
 
 async def _run_ddl(session: SessionState, transaction: Transaction, text: str) -> None:
-    """Carry out DDL in a transaction that is already ending, without telling the client."""
+    """Run DDL in a transaction that is already ending, without sending notices to the client."""
     transaction.begin_statement()
     with temporary.silently(session):
         await execute_ddl(parse(text)[0].node, _LastDdl(session, transaction))
@@ -120,5 +120,5 @@ class _LastDdl(SessionDdl):
 
     @property
     def transaction(self) -> Transaction:
-        """The transaction that is about to commit, which is no longer the session's."""
+        """The transaction that is about to commit, which has been detached from the session."""
         return self._ending

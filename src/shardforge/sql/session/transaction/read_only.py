@@ -1,4 +1,4 @@
-"""The commands that a read-only transaction or a standby refuses, by the names that PostgreSQL gives them.
+"""Rejects the commands that a read-only transaction or a standby cannot run, using PostgreSQL's command names.
 
 Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c) and ClassifyUtilityCommandAsReadOnly
 (src/backend/tcop/utility.c).
@@ -24,19 +24,19 @@ _STRENGTHS = {
 
 
 def refusal(command: str, hint: str = "") -> TransactionError:
-    """25006 for a command."""
+    """Return the error 25006 for a command."""
     return TransactionError(f"cannot execute {command} in a read-only transaction", "25006", hint=hint)
 
 
 def allows(session: SessionState, statement: Mapping[str, Node]) -> bool:
-    """Whether a read-only session may run a statement that is carried out like DDL."""
-    if "LockStmt" in statement:  # a stale session cannot stop other nodes, and nobody may stop a standby's backups
+    """Whether a read-only session may run this statement, which is one of those that `sql.ddl` handles."""
+    if "LockStmt" in statement:  # a stale session cannot block other nodes, and a standby's backups must not be blocked
         return not session.in_recovery or int(statement["LockStmt"]["mode"]) <= TableLockMode.ROW_EXCLUSIVE
     return "CheckPointStmt" in statement
 
 
 def admits(session: SessionState, table: object) -> bool:
-    """Let the session's read-only transaction write the table, if that is a temporary one. False: it may not."""
+    """Allow the read-only transaction to write the table if it is temporary. Returns False if it may not."""
     if session.in_recovery or session.settings.as_of or not (isinstance(table, Table) and table.temporary_session):
         return False
     session.transaction().writes_temporary = True
@@ -44,14 +44,14 @@ def admits(session: SessionState, table: object) -> bool:
 
 
 def check_writes(session: SessionState, prepared: Prepared) -> None:
-    """Raise 25006 for a query that changes or locks rows of other tables than temporary ones."""
+    """Raise 25006 for a query that modifies or locks rows of non-temporary tables."""
     written = [use.table for use in prepared.locks if use.mode is not TableLockMode.ACCESS_SHARE]
     if not all(admits(session, session.catalog.table_by_id(table)) for table in written):
         refuse_writes(prepared, session.read_only_hint)
 
 
 def refuse_writes(prepared: Prepared, hint: str = "") -> None:
-    """Raise for a query that changes or locks rows."""
+    """Raise 25006 for a query that modifies or locks rows."""
     if all(use.mode is TableLockMode.ACCESS_SHARE for use in prepared.locks):
         return
     command = prepared.kind.upper()

@@ -1,7 +1,8 @@
-"""Runs a statement again if it was a transaction by itself and has failed with 40001 at READ COMMITTED.
+"""Retries a single-statement transaction that failed with 40001 at READ COMMITTED.
 
-Its client could do no more than repeat it, and programs written for PostgreSQL do not expect that error at this level.
-The protocol decides whether the statement was alone, and whether the client has seen any of its answers.
+The client could only retry it anyway, and programs written for PostgreSQL do not expect that error at this isolation
+level. The protocol handler determines whether the statement was the whole transaction, and whether the client has seen
+any of its results.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ async def repeated[T](
     take_back: Callable[[], bool],
     again: Callable[[], Awaitable[T]],
 ) -> T:
-    """Run a failed statement `again` while its error allows that, and return the result. Raises the last error.
+    """Retry a failed statement with `again` while its error is retryable, and return the result.
 
-    `take_back` withdraws the statement's answers. It returns False if the statement was not alone in its transaction,
-    or if the client may have seen one of them.
+    `take_back` discards the statement's unsent results. It returns False if the statement was not alone in its
+    transaction, or if the client may have seen a result. Raises the last error.
     """
     repetitions = 0
     while True:
@@ -42,10 +43,10 @@ async def repeated[T](
 
 
 def _may_repeat(session: TransactionControl, failure: DatabaseError) -> bool:
-    """Whether running the statement again is safe, and may succeed.
+    """Whether retrying the statement is safe and may succeed.
 
-    A 40001 that a user's function raises is a QueryError, and is not repeated. Nor is the lack of a leader, for which
-    the client has already waited long enough.
+    A 40001 raised by a user's function is a QueryError, and is not retried. Neither is a missing leader, for which the
+    client has already waited long enough.
     """
     if not isinstance(failure, TransactionError) or failure.sqlstate != "40001" or isinstance(failure, NoLeaderError):
         return False

@@ -1,4 +1,4 @@
-"""The savepoints of a session's transaction, and what each keeps."""
+"""Implements savepoints, which record the session state that ROLLBACK TO restores."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ class Savepoint:
     channels: tuple[int, int]
     advisory: int
     large_objects: frozenset[int]
-    """The descriptors that were open."""
+    """The large object descriptors that were open."""
     tables: dict[int, int]
-    """The table locks."""
+    """The table locks that were held."""
     cursors: tuple[Cursor, ...]
     read_only: bool
 
 
 class Savepoints:
-    """The savepoints of one session, the oldest first. A name may be used again: it hides the older one."""
+    """The savepoints of one session, oldest first. A reused name shadows the older savepoint."""
 
     def __init__(self, session: SessionState, advisory: SessionLocks, large_objects: LargeObjects) -> None:
         self._session = session
@@ -44,7 +44,10 @@ class Savepoints:
         self._large_objects = large_objects
         self._all: list[Savepoint] = []
         self.rolls_back = False
-        """Whether the client's ROLLBACK TO is running. It may take long here, and no program expects it to time out."""
+        """Whether the client's ROLLBACK TO is running.
+
+        It can be slow here, and clients do not expect it to time out.
+        """
 
     def __bool__(self) -> bool:
         return bool(self._all)
@@ -53,7 +56,7 @@ class Savepoints:
         return any(one.name == name for one in self._all)
 
     def clear(self) -> None:
-        """The transaction is over."""
+        """Discard all savepoints, because the transaction has ended."""
         self._all.clear()
 
     def begin(self, name: str) -> None:
@@ -78,7 +81,7 @@ class Savepoints:
         )
 
     def release(self, name: str) -> None:
-        """RELEASE SAVEPOINT: it and those after it are forgotten, their changes kept. Raises: 3B001."""
+        """RELEASE SAVEPOINT: discard it and all later savepoints, but keep their changes. Raises: 3B001."""
         offset = self._find(name)
         self._session.transaction().release(self._all[offset].mark)
         if self._session.settings.reads_only and not self._all[offset].read_only:  # READ ONLY ends with its savepoint
@@ -86,18 +89,18 @@ class Savepoints:
         del self._all[offset:]
 
     async def rollback_to(self, name: str) -> None:
-        """ROLLBACK TO SAVEPOINT: a failed block goes on from there. Raises: 3B001."""
+        """ROLLBACK TO SAVEPOINT, which also takes a block out of the failed state. Raises: 3B001."""
         await spared(self._rollback_to(self._find(name)))
         self._session.status = "T"
 
     async def fail(self) -> None:
-        """A statement has failed: nobody waits any longer for what has been locked since the last savepoint."""
-        # Removing intents takes long and may fail, so that is left to ROLLBACK TO.
+        """After a failed statement, roll back to the last savepoint, so that its locks no longer block others."""
+        # Removing intents is slow and may fail, so that is left to ROLLBACK TO.
         if not self._session.transaction().has_streamed_since(self._all[-1].mark):
             await self._rollback_to(len(self._all) - 1)
 
     async def _rollback_to(self, offset: int) -> None:
-        """Undo what has been done since, and close the cursors made since."""
+        """Undo everything since the savepoint at `offset`, and close the cursors opened since."""
         session, savepoint = self._session, self._all[offset]
         transaction = session.open_transaction
         assert transaction is not None, "a savepoint begins one"
@@ -115,7 +118,7 @@ class Savepoints:
         await given_back(session)
 
     async def undo_keeping_locks(self, name: str) -> None:
-        """Undo what has been done since, for a statement that begins again. The locks stay, so that it ends."""
+        """Undo everything since a savepoint, to retry a statement. Locks are kept, so that the retries terminate."""
         savepoint = self._all[self._find(name)]
         await preemptible(self._session.transaction().undo_writes(savepoint.mark))
         self._restore(savepoint)

@@ -1,4 +1,6 @@
-"""pg_export_snapshot and SET TRANSACTION SNAPSHOT. A snapshot is a timestamp, so a session at any node can take it.
+"""Implements pg_export_snapshot and SET TRANSACTION SNAPSHOT.
+
+A snapshot is just a timestamp, so a session on any node can import it.
 
 Source: PostgreSQL 15, src/backend/utils/time/snapmgr.c.
 """
@@ -20,7 +22,7 @@ _IDENTIFIER: Final = re.compile("([0-9A-F]{8})-([0-9A-F]{1,15})-1")
 
 
 async def _database(instance: Instance, exported: tuple[int, int]) -> str:
-    """The database of a session that has exported a timestamp and still keeps it; else nothing."""
+    """Return the database of the session that exported this timestamp, or "" if it is no longer exported."""
     session = instance.sessions.get(exported[0])
     return session.database if session is not None and exported[1] in session.exported else ""
 
@@ -29,7 +31,7 @@ EXPORTER: Final = Question("exporter", tuple[int, int], str, _database)
 
 
 def export(session: SessionState, timestamp: Timestamp) -> str:
-    """Keep a snapshot until `end_exports`, and return its identifier."""
+    """Pin a snapshot until `end_exports`, and return its identifier."""
     if timestamp not in session.exported:
         session.coordinator.snapshots.pin(timestamp)
         session.exported.add(timestamp)
@@ -37,13 +39,13 @@ def export(session: SessionState, timestamp: Timestamp) -> str:
 
 
 def end_exports(session: SessionState) -> None:
-    """Let go of the snapshots that the session has exported."""
+    """Unpin the snapshots that the session has exported."""
     while session.exported:
         session.coordinator.snapshots.unpin(session.exported.pop())
 
 
 def check_importing(session: SessionState, savepoints: Savepoints) -> None:
-    """Raises: 25001 or 0A000 unless the transaction can still take a snapshot, and will keep it."""
+    """Raise 25001 or 0A000 unless the transaction can still take a snapshot, and will keep using it."""
     transaction = session.open_transaction
     if savepoints or (transaction is not None and (transaction.has_read or transaction.has_written)):
         raise TransactionError("SET TRANSACTION SNAPSHOT must be called before any query", "25001")
@@ -55,7 +57,7 @@ def check_importing(session: SessionState, savepoints: Savepoints) -> None:
 
 
 async def adopt(session: SessionState, savepoints: Savepoints, identifier: str) -> None:
-    """SET TRANSACTION SNAPSHOT. Raises: 22023 unless its exporter still keeps it."""
+    """SET TRANSACTION SNAPSHOT. Raises: 22023 unless the exporting session still has the snapshot pinned."""
     check_importing(session, savepoints)
     found = _IDENTIFIER.fullmatch(identifier)
     exporter, timestamp = (0, 0) if found is None else (int(found[1], 16), int(found[2], 16))

@@ -1,4 +1,4 @@
-"""The locks that keep DDL away from a statement's tables (`plan_cache.tables_used`) while its transaction lasts."""
+"""Acquires the locks that block DDL on a statement's tables (`plan_cache.tables_used`) until its transaction ends."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
 
 RELEASES_MAX: Final = 8
-"""A statement that has given back eight awaited locks keeps the next ones, so that it does not starve."""
+"""After releasing this many locks that it waited for, a statement keeps the next ones, to avoid starvation."""
 
 
 def _first_blocked(session: SessionState, uses: Sequence[TableUse]) -> TableUse | None:
-    """The first of several locks that would have to be awaited."""
+    """Return the first lock that would block, if there are several locks."""
     if len(uses) > 1:
         locks, owner = session.instance.catalog.locks, session.lock_owner
         for use in uses:
@@ -29,7 +29,7 @@ def _first_blocked(session: SessionState, uses: Sequence[TableUse]) -> TableUse 
 
 
 def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
-    """Whether any of these locks would have to be awaited."""
+    """Whether acquiring any of these locks would block."""
     locks, owner = session.instance.catalog.locks, session.lock_owner
     for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
         if locks.would_wait(owner, table, mode):
@@ -38,7 +38,7 @@ def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
 
 
 def _note_written(session: SessionState, uses: Sequence[TableUse]) -> None:
-    """Record writes to the tables that the transaction has unpublished. Their writers no longer do so."""
+    """Record writes to tables that the transaction has unpublished, since their write path no longer does."""
     transaction = session.open_transaction
     if transaction is not None and transaction.withdrawn:
         written = [use.table for use in uses if use.mode == TableLockMode.ROW_EXCLUSIVE]
@@ -46,7 +46,7 @@ def _note_written(session: SessionState, uses: Sequence[TableUse]) -> None:
 
 
 def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
-    """Lock all that the statement uses, or nothing if that would take waiting."""
+    """Acquire all of the statement's table locks, or none if that would block."""
     if session.needs_row_check() or _first_blocked(session, uses) is not None:
         return False
     if session.overlay is not None:
@@ -59,9 +59,9 @@ def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
 
 
 async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
-    """Lock what the statement uses. A DDL may have come first.
+    """Acquire the statement's table locks. DDL may commit during the wait.
 
-    It holds none of these locks while it waits for another, because DDL takes its tables in any order.
+    It holds none of these locks while waiting for another, because DDL locks its tables in arbitrary order.
     """
     if session.needs_row_check() and any(use.table >= FIRST_USER_OID for use in uses):
         await session.check_rows()
@@ -83,12 +83,12 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
 
 
 async def lock_relation(session: SessionState, schema: str | None, name: str, mode: TableLockMode) -> Relation | None:
-    """Lock the table or view that has this name once the wait is over, and return its definition as of then.
+    """Lock the table or view that has this name after any wait, and return its definition at that point.
 
-    Whoever keeps a part of a definition outside a plan has to read it here, because only plans are rebuilt after a
-    wait (rule R12). Other kinds of relation are returned without a lock. Raises: 3F000, 55P03, 40P01.
+    Callers that use part of a definition outside a plan must read it here, because only plans are rebuilt after a wait
+    (rule R12). Other kinds of relation are returned without a lock. Raises: 3F000, 55P03, 40P01.
     """
-    session.transaction()  # the lock ends with it
+    session.transaction()  # the lock is released when it ends
     locks, owner = session.instance.catalog.locks, session.lock_owner
     found = session.catalog.relation(schema, name, session.search_path)
     while isinstance(found, Table | View):
@@ -110,8 +110,8 @@ async def prepare_locked(
     part: str | None,
     lifts: bool = True,
 ) -> Prepared:
-    """A query inside another statement, with its tables locked: its columns stay what they are."""
-    session.transaction()  # the locks end with it
+    """Prepare a nested query and lock its tables, so that its result columns cannot change."""
+    session.transaction()  # the locks are released when it ends
     while True:
         prepared = session.runner.prepare_part(statement, types, variables, part=part, lifts=lifts)
         await lock_tables(session, prepared.locks)
@@ -120,7 +120,7 @@ async def prepare_locked(
 
 
 async def locked(session: SessionState, prepared: Prepared, params: Sequence[Any] | None) -> Prepared:
-    """Lock what the statement uses with these values against DDL; prepared again when a DDL came first."""
+    """Lock the tables that the statement uses with these values, and replan it if DDL committed first."""
     while True:
         if prepared.outline is not None:
             prepared = session.runner.with_partitions(prepared, params)
@@ -129,4 +129,4 @@ async def locked(session: SessionState, prepared: Prepared, params: Sequence[Any
             return prepared
         prepared = session.refreshed(prepared)
         session.check_privileges(prepared)
-        session.statement_context()  # its functions ask the newer catalog too
+        session.statement_context()  # its functions must see the newer catalog too

@@ -1,7 +1,7 @@
-"""`transaction_timeout`: a session ends when one of its transactions takes too long.
+"""Implements `transaction_timeout`, which terminates a session whose transaction runs for too long.
 
-The clock starts wherever a transaction may begin, and only its alarm asks whether one is running. So the short ways
-on which a statement can end need not stop it. Source: PostgreSQL 17, chapter 19.11.1.
+The timer is started wherever a transaction may begin, and only checks whether one is running when it fires. The fast
+paths that end a statement therefore need not stop it. Source: PostgreSQL 17, chapter 19.11.1.
 """
 
 from __future__ import annotations
@@ -14,35 +14,36 @@ from shardforge.sql.session.process import Process
 
 
 class TransactionTimer:
-    """The clock of one session's transactions."""
+    """The transaction timeout timer of one session."""
 
     def __init__(self, session: Process) -> None:
         self._session = session
         self._alarm: asyncio.TimerHandle | None = None
         self.terminate: Callable[[TransactionError], None] | None = None
-        """Ends the session of a client. The node's own sessions have no limit."""
+        """Terminates a client's session. It is None for internal sessions, which have no limit."""
         session.settings.on_transaction_timeout = self._apply_setting
 
     def restart(self) -> None:
-        """Count from now on."""
+        """Start the timeout from now."""
         self.stop()
         milliseconds = self._session.settings.transaction_timeout_ms
         if milliseconds and self.terminate is not None:
             self._alarm = asyncio.get_running_loop().call_later(milliseconds / 1000, self._ring)
 
     def stop(self) -> None:
-        """Take the limit from the present transaction."""
+        """Cancel the timeout of the current transaction."""
         if self._alarm is not None:
             self._alarm.cancel()
             self._alarm = None
 
     def _apply_setting(self) -> None:
-        """As in PostgreSQL, SET switches the clock on or off, but does not move an alarm."""
+        """As in PostgreSQL, SET can start or stop the timer, but does not reschedule a running one."""
         if self._alarm is None or not self._session.settings.transaction_timeout_ms:
             self.restart()
 
     def _ring(self) -> None:
         session, self._alarm = self._session, None
-        streams = any(sending.streams for sending in session.sending.values())  # a stream is no transaction
+        # A replication stream is not a transaction.
+        streams = any(sending.streams for sending in session.sending.values())
         if self.terminate is not None and (session.in_block or (session.state == "active" and not streams)):
             self.terminate(TransactionError("terminating connection due to transaction timeout", "25P04"))

@@ -1,7 +1,7 @@
-"""A change of one row that is a transaction by itself. The row's leader locks, computes and commits, all in one call.
+"""Runs a *lone change*: a single-row write that is a whole transaction. Its leader commits it in one call.
 
-The session has no `Transaction` for it, but holds its table locks until the outcome is known (rule R7). A leader in the
-same process computes with the session's own plan and context.
+The leader locks the row, computes the new row and commits. The session has no `Transaction` for it, but holds its table
+locks until the outcome is known (rule R7). A leader in the same process uses the session's own plan and context.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.lone_change import LoneChange
 
 _ANY_NODE: Final = 0
-"""An INSERT does its work before it knows its node, so it has one backoff for all."""
+"""An INSERT computes its row before it knows the leader's node, so it uses one backoff for all nodes."""
 
 
 def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecContext, ctx: Parameters) -> bytes:
-    """Compute an UPDATE or DELETE at its leader, and return the result for its session. Raises DeclinedError."""
+    """Compute an UPDATE or DELETE on its leader, and return the result for the session. Raises DeclinedError."""
     store = AtLeader(draft)
     rows = change.change_key(store, context, ctx, draft.key)
     if not isinstance(rows, list):
@@ -51,7 +51,7 @@ def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecCont
 
 
 class RoutedChange(Parked):
-    """A lone change. Once it is sent, it can be taken back only while it waits for a lock."""
+    """A lone change. Once sent, it can be withdrawn only while it is waiting for a lock."""
 
     def __init__(
         self,
@@ -69,13 +69,13 @@ class RoutedChange(Parked):
         self._context = context
         self._ctx = Parameters(self._context, prepared.arguments(params))
         self.position = session.instance.catalog.position
-        """The entry of the catalog's log at which its plan is in force."""
+        """The position in the catalog log at which the plan is valid."""
         self._route = prepared.route()
         self._backoff: Backoff | None = None
         self._new: NewRow | None = None
         self._returned = b""
         self._request: bytes | None = None
-        """None: the leader is here, and gets this object."""
+        """The encoded request, or None if the leader is in this process and receives this object."""
         self._call: LoneChange | None = None
         self._answer: ChangeMade | ChangeDeclined | None = None
         self._is_given_up = False
@@ -84,7 +84,7 @@ class RoutedChange(Parked):
     # ---- before the call -------------------------------------------------------------------------
 
     def find_leader(self) -> bool:
-        """Make the call ready. False: the statement takes the ordinary way."""
+        """Prepare the call. Returns False if the statement must take the general path."""
         if self._prepared.columns is not None and not self._can_send_row():
             return False
         change = self._change
@@ -95,10 +95,11 @@ class RoutedChange(Parked):
         else:
             assert isinstance(change, ChangeByKey), "it is one or the other"
             self._place_key(change.access.key((), self._ctx))
-        return self._call is not None and self._session.instance.catalog.position == self.position  # it may yield
+        # The above may yield.
+        return self._call is not None and self._session.instance.catalog.position == self.position
 
     def _can_send_row(self) -> bool:
-        """The row of RETURNING is sent after the commit, when it is too late for an error."""
+        """Whether sending the RETURNING row cannot fail. It is sent after the commit, too late to report an error."""
         return self._route.is_always_sent and self._session.settings.client_encoding == UTF8
 
     def _place_key(self, key: bytes | None) -> None:
@@ -123,7 +124,7 @@ class RoutedChange(Parked):
             if rows is None:
                 return False
             self._returned = self._route.encode_returned(rows[0])
-        except DatabaseError, DeclinedError:  # the ordinary way may meet a duplicate key before this error
+        except DatabaseError, DeclinedError:  # the general path may hit a duplicate key before this error
             return False
         shard = coordinator.lone_shard(new.key)
         if shard is None or size_of(new.writes) > REQUEST_BYTES_MAX:
@@ -139,19 +140,19 @@ class RoutedChange(Parked):
     # ---- the call --------------------------------------------------------------------------------
 
     def send(self) -> None:
-        """Hand the change to its leader."""
+        """Send the change to its leader."""
         session, call = self._session, self._call
         assert call is not None, "it has found its leader"
         began_us: int | None = None
-        # A function may have begun a transaction. The search for deadlocks would then not lead to this change.
+        # A function may have begun a transaction. Deadlock detection could not then follow waits to this change.
         if session.open_transaction is None:
             session.lock_owner.transaction = call.txn
-            if self._new is None:  # an INSERT whose key is in use mostly ends in an error
+            if self._new is None:  # an INSERT whose key is in use usually fails anyway
                 began_us = session.transaction_us
         call.send(self if self._request is None else self._request, began_us, session.settings.lock_timeout_ms)
 
     def compute(self, draft: Draft) -> bytes:
-        """Fill the draft of a leader in this process. It may have waited, and the session may have gone on."""
+        """Fill in the draft of a leader in this process. If the call had to wait, the session may have moved on."""
         if self._is_given_up:
             raise DeclinedError
         if isinstance(self._change, ChangeByKey):
@@ -176,13 +177,13 @@ class RoutedChange(Parked):
             self.wake()
 
     def give_up(self) -> None:
-        """The call goes on, but must no longer use the session's context."""
+        """Abandon the call. It continues, but must no longer use the session's context."""
         self._is_given_up = True
 
-    # ---- after it --------------------------------------------------------------------------------
+    # ---- after the call --------------------------------------------------------------------------
 
     def try_finish(self) -> Outcome | None:
-        """End the transaction of a change that was made. If it found no row, no commit has confirmed its plan."""
+        """End the transaction of a completed change. If it found no row, no commit validated its plan, so check it."""
         answer = self._answer
         if isinstance(answer, ChangeMade) and (answer.timestamp or is_still_admitted(self._session)):
             return run_to_end(self._conclude, answer)
@@ -201,7 +202,7 @@ class RoutedChange(Parked):
         return changed_one(self._prepared.kind, self._prepared.columns, rows)
 
     async def finish(self) -> Outcome | None:
-        """Wait for the outcome. A change that was declined runs again, with the table locks that it has."""
+        """Wait for the outcome. A declined change is retried, keeping the table locks that it holds."""
         session, call, backoff = self._session, self._call, self._backoff
         assert call is not None, "it was sent"
         assert backoff is not None, "it has found its leader"
@@ -219,7 +220,8 @@ class RoutedChange(Parked):
             session.instance.telemetry.ways[ways.LONE_CHANGE].declined += 1
         if not isinstance(self._answer, ChangeDeclined):
             return outcome
-        # Any DDL declines all changes that wait for a row. As transactions they would make the next ones wait longer.
+        # Any DDL declines all changes that are waiting for a row. Route them again, because as ordinary transactions
+        # they would make later ones wait longer.
         is_routed_again = session.instance.catalog.position != self.position and not self._is_second_try
         if not is_routed_again:
             backoff.declined(self._answer.reason)
@@ -232,7 +234,7 @@ class RoutedChange(Parked):
         return await again.wait() if isinstance(again, Parked) else again
 
     async def _decision(self, call: LoneChange) -> None:
-        """Wait for the answer. A cancel counts only if the change was not made, as in `commit.decide`."""
+        """Wait for the response. As in `commit.decide`, a cancellation takes effect only if nothing was written."""
         cancelled: asyncio.CancelledError | None = None
         try:
             await self.answered()

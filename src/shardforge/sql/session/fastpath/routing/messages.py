@@ -1,4 +1,7 @@
-"""What a routed statement sends to a leader in another process. Values travel as stored rows, and so exactly."""
+"""Defines the requests that a routed statement sends to a leader in another process.
+
+Values are sent in the stored row format, so they arrive unchanged.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +13,29 @@ import msgspec
 from shardforge.shard.state.command import KeyValue
 
 FILTERED: Final = b"\0"
-"""The result of a change whose row exists, but fails the condition."""
+"""The result of a change whose row exists but does not satisfy the WHERE clause."""
 
 
 class PlanText(msgspec.Struct, frozen=True, array_like=True):
-    """A statement from which the leader can make a plan."""
+    """Everything that the leader needs to plan a statement."""
 
     database: str
     settings: dict[str, str]
     text: str
     types: tuple[int, ...]
     lifts: bool
-    """Whether its literals or lists have become parameters."""
+    """Whether its literals or lists were turned into parameters."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """The sender's definitions are those from one entry of the catalog's log up to another."""
+    """A routed request. The sender's definitions are valid from catalog log entry `defined` through `position`."""
 
     defined: int
     position: int
 
 
 class RunPlan(Request, frozen=True, tag=0):
-    """One execution of a plan. It has the `text` until the leader has shown that it knows the plan."""
+    """One execution of a plan. It includes `text` until the leader is known to have the plan."""
 
     plan: bytes
     params: bytes
@@ -44,10 +47,10 @@ class RunPlan(Request, frozen=True, tag=0):
 
 
 class AddRow(Request, frozen=True, tag=1):
-    """An INSERT needs no plan. Its sender has to compute the row in any case, to find the key."""
+    """An INSERT. It needs no plan, because the sender has to compute the row anyway to find its key."""
 
     vacant: list[bytes]
-    """The keys that must have no row yet."""
+    """The keys that must not exist yet."""
     writes: list[KeyValue]
 
 

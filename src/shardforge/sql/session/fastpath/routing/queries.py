@@ -1,6 +1,7 @@
-"""A short query that one value of the shard key confines. Its leader answers it in one step, from the newest rows.
+"""Routes a short query that is confined to one shard key value to its leader, which reads the latest rows.
 
-So it needs no timestamp, and one call serves all its scans. The leader declines at a pending commit (rule R2).
+The leader runs the query in one step, so it needs no timestamp, and one call serves all of its scans. The leader
+declines if it encounters a pending commit (rule R2).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from shardforge.telemetry import ways
 from shardforge.txn.coordinator import Transaction
 
 WRITES_MAX: Final = 64
-"""Each query looks through the writes of its transaction."""
+"""Queries are not routed if the transaction has more writes than this, because each query must scan those writes."""
 
 
 def route_query(
     session: SessionState, prepared: Prepared, context: ExecContext, params: Sequence[Any]
 ) -> Parked | None:
-    """The call for a query whose rows another process leads. None: it runs here."""
+    """Return the call for a query whose rows are led by another process, or None if the query should run locally."""
     coordinator, route = session.coordinator, prepared.route()
     if session.overlay is not None:
         return None
@@ -52,12 +53,15 @@ def route_query(
 
 
 def prefers_copy(session: SessionState, shard: Shard, key: bytes) -> bool:
-    """Whether a query that one call would answer reads a copy here. Tables with a shard key spread their calls."""
+    """Whether to read a local replica even though one call would answer the query.
+
+    Tables with a shard key always use the call, since their calls are spread over the leaders.
+    """
     return shard.local is None and not is_colocated(key) and session.coordinator.copies.is_better_than_a_call(shard)
 
 
 def _sees_committed(transaction: Transaction | None, prefix: bytes) -> bool:
-    """Whether the newest committed rows under a prefix are what the transaction has to see."""
+    """Whether the transaction should see exactly the latest committed rows under this prefix."""
     if transaction is None:
         return True
     if not transaction.sees_newest or len(transaction.writes.values) > WRITES_MAX:
@@ -66,7 +70,7 @@ def _sees_committed(transaction: Transaction | None, prefix: bytes) -> bool:
 
 
 class RoutedQuery(ParkedCall):
-    """A query that its leader answers. Outside a transaction it holds no table lock."""
+    """A query that runs on its leader. Outside a transaction it holds no table locks."""
 
     def __init__(
         self,
@@ -85,7 +89,7 @@ class RoutedQuery(ParkedCall):
         self._found: QueryRows | None = None
 
     def send(self) -> None:
-        """Ask the leader. It changes nothing, so the call may be repeated."""
+        """Call the leader. The query has no side effects, so the call can be retried."""
         self._awaited = self._shard.call(self._call, self._answered)
 
     def _answered(self, answer: QueryRows | ChangeDeclined | DatabaseError) -> None:

@@ -1,4 +1,4 @@
-"""The request with which a change or a query leaves its session's process."""
+"""Builds the request that sends a change or a query to a leader in another process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ TEXT_MAX: Final = 1 << 14
 def request_for(
     session: SessionState, prepared: Prepared, backoff: Backoff, params: Sequence[Any], times: EvalContext
 ) -> bytes | None:
-    """A `RunPlan`. None: the statement cannot travel. Only a whole, shared one can be made again from its text."""
+    """Return an encoded `RunPlan`, or None if the statement cannot be routed.
+
+    Only a top-level statement with a shared plan can be replanned from its text.
+    """
     travels = prepared.part == "" and not prepared.is_chosen and len(prepared.text) <= TEXT_MAX
     signature = prepared.route().signature() if travels else None
     values = None if signature is None else signature.encode(params)

@@ -1,6 +1,7 @@
-"""Runs routed statements for the leaders in this process, and keeps the plans of other processes' sessions.
+"""Runs routed statements for the leaders in this process, and caches the plans of remote sessions.
 
-A plan takes long to make, so the call that brings its text is declined, and the plan is made in the background.
+Planning is slow, so the call that first delivers a statement's text is declined, and the plan is built in the
+background.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ from shardforge.sql.session.process import NO_ORIGIN
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 
-INTERRUPTIBLE = False  # all calls share its state
+INTERRUPTIBLE = False  # its state is shared by all calls
 
 PLANNING_MAX: Final = 8
-"""At most eight plans are made at a time. The texts of further ones come again."""
+"""Maximum number of plans being built concurrently. Further texts are ignored, and their senders resend them."""
 
 
 class _RoutedPlan:
-    """A plan, and the context in which it runs for all its senders."""
+    """A plan and its execution context, shared by all senders."""
 
     def __init__(self, planner: SessionState, prepared: Prepared, executable: Executable, signature: Signature) -> None:
         self.executable = executable
@@ -62,7 +63,7 @@ class _RoutedPlan:
         self.context.session = ELSEWHERE
 
     def suits(self, catalog: CatalogSnapshot | None) -> bool:
-        """Whether the plan is in force in the present catalog, which its context has from now on."""
+        """Whether the plan is valid in this catalog. If so, the context switches to that catalog."""
         if catalog is None:
             return False
         if catalog.version != self._checked:
@@ -73,7 +74,7 @@ class _RoutedPlan:
         return True
 
     def enter(self, request: RunPlan) -> Parameters:
-        """Give the context the values of one execution."""
+        """Load the values of one execution into the context."""
         settings, times = self._settings, self.context.eval
         settings.transaction_us = times.transaction_us = request.transaction_us
         times.statement_us = request.statement_us
@@ -82,17 +83,17 @@ class _RoutedPlan:
 
 
 class RoutedPlans:
-    """Runs other sessions' statements. Leaders call it under `run_or_decline`, and take an exception for a decline."""
+    """Runs routed statements. Leaders call it under `run_or_decline`, and treat any exception as a decline."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
         self._plans: Recent[_RoutedPlan] = Recent(instance.plans.size_max + instance.plans.copies_max // 2)
-        """Each tenant has its own. One that is missing costs a declined call, so there is room for many."""
+        """Each tenant has its own plans, and a miss costs a declined call, so the cache is large."""
         self._planning: set[bytes] = set()
 
     def change(self, change: bytes | RoutedChange, draft: Draft) -> bytes | ChangeDeclined:
-        """Fill the draft of a lone change, and return the result for its session."""
+        """Fill in the draft of a lone change, and return the result for its session."""
         if isinstance(change, RoutedChange):
             self._check_catalog(change.position, change.position)
             return change.compute(draft)
@@ -109,7 +110,7 @@ class RoutedPlans:
         return change_in(draft, one_row, plan.route, plan.context, plan.enter(request))
 
     def query(self, query: bytes) -> QueryRows | ChangeDeclined:
-        """Answer a short query from the newest rows."""
+        """Run a short query on the latest rows."""
         request = messages.decode(query)
         assert isinstance(request, RunPlan), "a query has a plan"
         self._check_catalog(request.defined, request.position)
@@ -125,7 +126,7 @@ class RoutedPlans:
         return QueryRows(plan.route.encode_rows(rows, RESULT_BYTES_MAX), used)
 
     def _check_catalog(self, defined: int, position: int) -> None:
-        """Decline unless the sender has the definitions that go with the newest rows (rule R9)."""
+        """Decline unless the sender's definitions match the latest rows (rule R9)."""
         catalog = self._catalog
         if not catalog.is_in_force() or position < catalog.defined or catalog.position < defined:
             raise DeclinedError
@@ -143,7 +144,7 @@ class RoutedPlans:
 
     async def _learn(self, number: bytes, sent: PlanText) -> None:
         try:
-            with suppress(DatabaseError, RecursionError):  # it names a temporary table, or DDL has come between
+            with suppress(DatabaseError, RecursionError):  # it uses a temporary table, or DDL intervened
                 await run_preemptible(self._plan, number, sent)
         finally:
             self._planning.remove(number)

@@ -1,7 +1,7 @@
-"""The surroundings of an expression that runs for a session in another process.
+"""Proxies for the session, settings and catalog of an expression that runs on behalf of a remote session.
 
-They have what has travelled, and decline everything else. So nobody has to keep a list of the functions that depend on
-their session, and a new one is safe from the start.
+They provide the values that were sent with the request, and decline on any other access. No list of session-dependent
+functions has to be maintained, and new functions are safe by default.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ class _StandIn:
 
 
 ELSEWHERE: Final[Any] = _StandIn()
-"""It stands for the session itself, and for its clock."""
+"""The proxy for the session itself and for its clock. Every access declines."""
 
 
 class RoutedCatalog(_StandIn):
-    """The labels of enums and the fields of row types, which are the same for every session."""
+    """Provides enum labels and row type fields, which are the same for every session."""
 
     def __init__(self, snapshot: CatalogSnapshot) -> None:
         functions = CatalogFunctions(snapshot, (), SESSIONLESS)
@@ -34,10 +34,10 @@ class RoutedCatalog(_StandIn):
 
 
 class RoutedSettings(_StandIn):
-    """The settings that a plan was bound with, and those that each call brings."""
+    """Provides the settings that a plan was bound with, and those sent with each call."""
 
     version = 0
-    """No setting changes amid a statement."""
+    """Constant, because no setting changes during a statement."""
     catalog: RoutedCatalog
     transaction_us: int
     extra_float_digits: int

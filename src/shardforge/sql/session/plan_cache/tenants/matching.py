@@ -1,14 +1,14 @@
-"""Repeats the look-ups of a model in the catalog for another tenant, and pairs the answers.
+"""Replays the catalog lookups of a model (another tenant's plan) for a new tenant, and pairs up the results.
 
-A plan follows from its text, its settings and the catalog's answers. So it suits another tenant if each look-up, asked
-with that tenant's names and oids, gives:
+A plan is determined by its text, its settings and the results of its catalog lookups. It is therefore valid for another
+tenant if each lookup, repeated with that tenant's names and oids, returns:
+- nothing, where the model's lookup found nothing;
+- a relation of the same shape, where the model found one in its own schema;
+- an enum with the same labels, where the model found one in its own schema;
+- otherwise the identical object, which must not refer to either schema.
 
-- nothing, where the model got nothing;
-- a relation of the same shape, where the model got one of its own schema;
-- an enum with the same labels, where the model got one of its own schema;
-- else the very same object, which must have nothing to do with either schema.
-
-Each oid of the model has to find exactly one partner, and no two the same. Any other look-up ends the attempt.
+The mapping from the model's oids to the tenant's (their *partners*) must be one-to-one. Any other kind of lookup makes
+the match fail.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ type ShapeOf = Callable[[StoredRelation, str], Shape | None]
 _BY_SCHEMA_AND_NAME: Final = ("_by_name", "user_types._named")
 _BY_OID: Final = ("_schemas", "_relations", "_indexes", "_row_types", "user_types._by_id", "user_types._committed")
 _OF_ALL_TENANTS: Final = ("_role", "_database", "routines.")
-"""The beginnings of the names of the maps whose keys are the same for all tenants."""
+"""Name prefixes of the maps whose keys are the same for all tenants."""
 _NUMBERED_TYPES: Final = (oids.REGCLASS, oids.REGTYPE, oids.REGNAMESPACE)
 _QUOTED_NUMBER: Final = re.compile(r"'(\d{1,10})'")
 
 
 class Match(NamedTuple):
-    """A tenant's partners for the tables and the oids of a model, and the look-ups that found them."""
+    """A tenant's counterparts of a model's tables and oids, and the lookups that found them."""
 
     tables: dict[int, Table]
     oids: dict[int, int]
@@ -68,10 +68,10 @@ class Match(NamedTuple):
 
 
 class Pattern:
-    """The look-ups of a model, with one schema as its tenant's. Raises NotRebindableError if no tenant can match."""
+    """A model's lookups, with one schema treated as the tenant. Raises NotRebindableError if no tenant can match."""
 
     def __init__(self, model: Dependencies, schema: str, catalog: CatalogSnapshot) -> None:
-        """`schema` is empty if the tenants differ only in their roles. The `catalog` tells which enums lie in it."""
+        """`schema` is empty if the tenants differ only by role. `catalog` is used to find the enums in that schema."""
         if not model.complete or not all(name.startswith(_OF_ALL_TENANTS) for name in model.listed):
             raise NotRebindableError
         self._model = model
@@ -80,15 +80,15 @@ class Pattern:
         self._schema: int = found.id if isinstance(found, Schema) else 0
         self._shapes: dict[int, Shape] = {}
         self._fixed: dict[int, int] = {}
-        """The oids that have to be their own partners."""
+        """The oids that must map to themselves."""
         self.replaced: dict[int, Table] = {}
         self.kept: dict[int, Table] = {}
         self.numbers: set[int] = {self._schema} - {0}
-        """All numbers that may be others for another tenant."""
+        """All oids and storage numbers that may differ for another tenant."""
         self._homes: set[int] = set()
-        """The schemas of the routines that a name could have meant."""
+        """The schemas of all routines that a name could have resolved to."""
         self.enums: set[int] = set()
-        """The oids of the tenant's own enums, and of the arrays over them."""
+        """The oids of the tenant's own enums and of their array types."""
         for (name, _), answer in model.entries.items():
             if not (
                 name == "_schema_names" or name in _BY_SCHEMA_AND_NAME + _BY_OID or name.startswith(_OF_ALL_TENANTS)
@@ -141,7 +141,7 @@ class Pattern:
             self.numbers.update(number for number in stored if number >= FIRST_USER_OID)
 
     def _note_common(self, descriptor: Any) -> None:
-        """An object that all tenants share must not lead to one of them."""
+        """Record an object that all tenants share, and check that it does not refer to any one of them."""
         fixed = [getattr(descriptor, "id", 0)]
         if isinstance(descriptor, Table):
             self.kept[descriptor.id] = descriptor
@@ -150,7 +150,7 @@ class Pattern:
             if getattr(descriptor, "schema_id", None) == self._schema:
                 raise NotRebindableError
             if isinstance(descriptor, Routine) and descriptor.language == "sql" and may_ask_for_oid(descriptor.source):
-                raise NotRebindableError  # its body may be a part of the plan
+                raise NotRebindableError  # its body may be inlined into the plan
             if isinstance(descriptor, Table | View | Routine):
                 fixed += [oid for kind, oid in references(descriptor) if kind in (Kind.NAMED, Kind.MENTIONED)]
             expressions = {text: stored for text in all_expressions_of(descriptor) if (stored := unpacked(text))}
@@ -174,7 +174,10 @@ class Pattern:
         self._fixed.update({oid: oid for oid in fixed})
 
     def match(self, catalog: CatalogSnapshot, scope: tuple[object, ...], schema: str, shapes: ShapeOf) -> Match | None:
-        """Pair the model's objects with those of the tenant that has this schema. None: the model does not suit it."""
+        """Pair the model's objects with those of the tenant that owns this schema.
+
+        Returns None if they do not match.
+        """
         model, own = self._model, catalog.schema_by_name(schema) if schema else None
         if not model.has_same_sets(catalog) or (self._schema and own is None):
             return None
@@ -196,7 +199,7 @@ class Pattern:
             if not self._pair(known, answer, schema, shapes, made):
                 return None
         made.dependencies.names = model.names
-        keys = [made.oids.get(oid, oid) for oid in self._keys]  # their actions run in the order of their oids
+        keys = [made.oids.get(oid, oid) for oid in self._keys]  # foreign key actions run in oid order
         if len(set(made.oids.values())) < len(made.oids) or keys != sorted(keys):
             return None
         if self.enums and not self._has_free_enums(catalog, made):
@@ -240,7 +243,7 @@ class Pattern:
         return all(partner(oid, own) == own for oid, own in zip(wanted.oids, shape.oids, strict=True))
 
     def _has_free_enums(self, catalog: CatalogSnapshot, made: Match) -> bool:
-        """Whether each enum has a partner, and neither has a cast. The model has asked only for its own casts."""
+        """Whether every enum has a partner, and neither has a cast. The model only looked up its own enums' casts."""
         if not self.enums <= made.oids.keys():
             return False
         casts = made.dependencies.listed["routines.casts"] = catalog.routines.casts
@@ -268,20 +271,20 @@ class Pattern:
 
 
 def _labels(enum: Enum) -> list[tuple[str, float]]:
-    """A plan holds a label's `order` as its value."""
+    """Return the labels with their `order`, which is the value that a plan stores for a label."""
     return [(label.name, label.order) for label in enum.labels]
 
 
 def _pair_enums(oid: int, own: int, made: Match) -> bool:
-    """Pair two enums and the arrays over them, given either."""
+    """Pair two enums and their array types, given the oids of either."""
     partner = made.oids.setdefault
     return oid % 2 == own % 2 and partner(oid, own) == own and partner(oid ^ 1, own ^ 1) == own ^ 1
 
 
 def applying_policies(catalog: CatalogSnapshot, read: Dependencies, user: Callable[[], Role]) -> list[object]:
-    """For each table with row security that a plan has read, and each role that it is read as: the policies that hold.
+    """List the policies that apply, for each row-security table in a plan and each role that it is read as.
 
-    The plan's conditions are those of these policies. So a model and its copy need the same list.
+    The plan contains the conditions of these policies, so a model and its copy must have the same list.
     """
     answers = read.entries.values()
     tables = {one.id: one for one in answers if isinstance(one, Table) and one.row_security}
@@ -300,7 +303,7 @@ def applying_policies(catalog: CatalogSnapshot, read: Dependencies, user: Callab
 
 @lru_cache(maxsize=8)
 def _homes_of(objects: NamedObjects) -> frozenset[int]:
-    """The schemas with collations, dictionaries and the like. Nothing records which of those a plan has looked for."""
+    """Return the schemas that contain collations, dictionaries or similar objects, whose lookups are not recorded."""
     return frozenset(one.schema_id for one in objects)
 
 

@@ -1,4 +1,4 @@
-"""Finds where statements and stored texts name a schema. In doubt, they do. PURE."""
+"""Finds where statements and stored SQL text name a schema. Ambiguous cases count as a mention. PURE."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
 _BY_NUMBER: Final = frozenset(
     {"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype", "_regnamespace"}
 )
-"""With these words a text can turn a name into an oid, which a conversion may then hide in any constant."""
+"""Words with which SQL can turn a name into an oid, which a cast could then hide in any constant."""
 
 
 def is_tenant(schema: str) -> bool:
-    """Whether another schema may take this one's place. The planner binds stored text in `public`, by that name."""
+    """Whether another schema may be substituted for this one. Not `public`: the planner binds stored text in it."""
     is_fixed = schema in ("public", "information_schema") or schema.startswith("pg_")
     return not is_fixed and _NAME.fullmatch(schema) is not None
 
 
 def mentions(text: str, schema: str) -> bool:
-    """Whether a text has a schema's name as a word, or has escapes that could spell it."""
+    """Whether a text contains the schema's name as a word, or contains escapes that could spell it."""
     if _ESCAPES.search(text):
         return True
     lowered, name = text.lower(), schema.lower()
@@ -38,18 +38,18 @@ def mentions(text: str, schema: str) -> bool:
 
 
 def may_name_objects(text: str) -> bool:
-    """Whether a text could qualify a name with any schema, or could ask for an oid."""
+    """Whether a text could contain a schema-qualified name, or could convert a name to an oid."""
     return "." in text or "&" in text or may_ask_for_oid(text)
 
 
 def may_ask_for_oid(text: str) -> bool:
-    """Whether a text has a word with which a name becomes an oid."""
+    """Whether a text contains a word that converts a name to an oid."""
     lowered = text.lower()
     return any(word in lowered for word in _BY_NUMBER)
 
 
 def without_qualifier(text: str, catalog: CatalogSnapshot) -> tuple[str, tuple[str, ...]]:
-    """The first tenant whose name stands before a dot, or "", and the pieces of the text between such places."""
+    """Return the first tenant schema that qualifies a name (or ""), and the text split at each such use of it."""
     schema, pieces, start = "", [], 0
     for found in _QUALIFIER.finditer(text):
         group = 1 if found[1] else 2
@@ -63,9 +63,9 @@ def without_qualifier(text: str, catalog: CatalogSnapshot) -> tuple[str, tuple[s
 
 
 def qualifiers_in(node: Any, schema: str) -> int | None:
-    """How many tables and columns of a parser's tree a schema qualifies.
+    """Count the tables and columns in a parse tree that the schema qualifies.
 
-    None: its name has another use there, or the tree may ask for an oid.
+    Returns None if the schema's name is also used in another way, or if the tree may convert a name to an oid.
     """
     count, waiting = 0, [node]
     while waiting:
@@ -86,14 +86,15 @@ def qualifiers_in(node: Any, schema: str) -> int | None:
 
 
 def enums_in(text: str) -> list[int]:
-    """The oids of the enums that a stored text names."""
+    """Return the oids of the enums that a stored text refers to."""
     return [int(oid) for oid in _ENUM.findall(text)]
 
 
 def stored_pieces(text: str, schema: str, sequences: Mapping[str, int] | None = None) -> Iterator[str | int | None]:
-    """A stored text, cut where its own schema qualifies a name, and with the oids of sequences and enums as numbers.
+    """Split stored SQL where its own schema qualifies a name, yielding the oids of sequences and enums as numbers.
 
-    None stands for a part whose meaning could change with the schema. `sequences` has the bindings of their names.
+    None represents a part whose meaning could depend on the schema. `sequences` maps sequence names to their bound
+    oids.
     """
     if _ESCAPES.search(text):
         yield None
@@ -107,6 +108,6 @@ def stored_pieces(text: str, schema: str, sequences: Mapping[str, int] | None = 
             yield text[start : found.start()]
             yield int(oid) if oid else 0
             start = found.end()
-        elif word == schema or word in _BY_NUMBER or "$" in word:  # an alias of that name would capture the qualifier
+        elif word == schema or word in _BY_NUMBER or "$" in word:  # an alias with that name would capture the qualifier
             yield None
     yield text[start:]

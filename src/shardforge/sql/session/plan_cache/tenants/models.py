@@ -1,4 +1,4 @@
-"""The plans that other tenants may copy."""
+"""Stores *models*: cached plans that other tenants may copy."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ from shardforge.sql.session.plan_cache.tenants.matching import Pattern
 from shardforge.sql.session.plan_cache.tenants.mentions import mentions, qualifiers_in
 
 MODELS_OF_A_STATEMENT: Final = 32
-"""Tenants differ in their sizes, and during a migration in their definitions. Each kind needs a model."""
+"""Tenants differ in size, and during a migration in their definitions. Each variant needs its own model."""
 
 
 @dataclass(slots=True, eq=False)
 class Model:
-    """A plan, with the tenant that it was made for. It costs nothing more until a second tenant asks for it."""
+    """A plan and the tenant that it was built for. No extra work is done until a second tenant needs it."""
 
     prepared: Prepared
     form: Form | None
-    """If it is the plan of a template: a form with only this plan, which tells the literals that it suits."""
+    """For a template's plan, a form with only this plan, which determines the literal values that it is valid for."""
     text: str
     path: tuple[str, ...]
     qualifier: str
-    """The tenant that its text names, if any."""
+    """The tenant schema that its text names, if any."""
     pieces: tuple[str, ...]
-    """Its text or template around that name."""
+    """Its text or template, split at that name."""
     policies: list[object]
     _patterns: dict[str, Pattern | None] = field(default_factory=dict)
     _rebinders: dict[str, Rebinder] = field(default_factory=dict)
 
     def pattern(self, schema: str, catalog: CatalogSnapshot) -> Pattern | None:
-        """What a tenant needs in the place of this schema. None: no tenant can take that place."""
+        """Return what a tenant must match to replace this schema, or None if no tenant can."""
         if schema not in self._patterns:
             try:
                 is_known = self._names_only_as_qualifier(schema)
@@ -47,14 +47,14 @@ class Model:
         return self._patterns[schema]
 
     def _names_only_as_qualifier(self, schema: str) -> bool:
-        """Whether the text names the schema exactly where another tenant's text has that tenant's name."""
+        """Whether the text uses the schema's name only in the positions where another tenant's name is substituted."""
         cuts = len(self.pieces) - 1 if schema and schema == self.qualifier else 0
         if cuts and any(mentions(piece, schema) for piece in self.pieces):
             return False
         return qualifiers_in([statement.node for statement in parse(self.text)], schema) == cuts
 
     def _holds_types(self, pattern: Pattern) -> bool:
-        """Whether a type of the tenant may stand in a place beside the plan where copies do not replace it."""
+        """Whether one of the tenant's types may appear outside the plan tree, where copying would not replace it."""
         prepared = self.prepared
         if not pattern.numbers.isdisjoint({*prepared.declared_types, *(set(prepared.parameter_types) - pattern.enums)}):
             return True
@@ -62,7 +62,7 @@ class Model:
         return bool(pattern.enums) and (bool(prepared.cell_readers) or any(plan.derived for plan in plans))
 
     def rebinder(self, schema: str, pattern: Pattern) -> Rebinder | None:
-        """What copies the plan. None: the plan cannot be copied, and `pattern` says so from now on."""
+        """Return the object that copies the plan, or None if it cannot be copied. `pattern` then returns None too."""
         if schema not in self._rebinders:
             executable, replaced, kept = self.prepared.executable, pattern.replaced.values(), pattern.kept.values()
             assert executable is not None, "a model has a plan"
@@ -77,25 +77,25 @@ class Model:
 
 
 class Models:
-    """At most `size_max` models, by their statement without its tenant. The least recently used goes first."""
+    """An LRU cache of at most `size_max` models, keyed by statement with the tenant removed."""
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         self._by_statement: dict[object, list[Model]] = {}
         self._keys: OrderedDict[Model, object] = OrderedDict()
         self._scopes: set[object] = set()
-        """Two of the scopes that have had a model. None stands for any whose model has a qualifier."""
+        """Up to two scopes that have had a model. None represents any scope whose model has a qualifier."""
 
     def has_other_tenants(self, scope: object) -> bool:
-        """Whether a search can find anything for a scope. With one tenant it cannot, and is spared."""
+        """Whether a search could find a model from another scope. With a single tenant, the search is skipped."""
         return len(self._scopes) > (scope in self._scopes)
 
     def of(self, key: object) -> list[Model]:
-        """The models of a statement, the most recently used first."""
+        """Return the models of a statement, most recently used first."""
         return list(self._by_statement.get(key, ()))
 
     def put(self, key: object, model: Model) -> None:
-        """Keep a model, or note that it was used."""
+        """Insert a model, or mark it as most recently used."""
         self.drop(model)
         if len(self._scopes) < 2:
             self._scopes.add(None if model.qualifier else model.prepared.dependencies.scope)
@@ -108,7 +108,7 @@ class Models:
             self.drop(next(iter(self._keys)))
 
     def drop(self, model: Model) -> None:
-        """Forget a model. Its copies stay."""
+        """Evict a model. Its copies remain cached."""
         key = self._keys.pop(model, None)
         if key is not None:
             self._by_statement[key].remove(model)

@@ -1,7 +1,7 @@
-"""The shape of a relation: its definition without its identity. PURE.
+"""Computes the *shape* of a relation: its definition with its oids and its schema's name removed. PURE.
 
-This file lists the fields that may differ between two relations of one shape. All others must be equal, also those
-that a later release adds.
+This module lists the fields that may differ between two relations of the same shape. All other fields must be equal,
+including any that a later release adds.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _OF_TABLES: Final = (
 
 
 class Shape(NamedTuple):
-    """Two relations with the same `digest` have their `oids` for the same parts, in the same order."""
+    """A relation's shape. For two relations with the same `digest`, the `oids` correspond by position."""
 
     digest: bytes
     oids: tuple[int, ...]
 
 
 def shape_of(relation: StoredRelation, schema: str) -> Shape | None:
-    """The shape of a relation in the schema of this name. None: its plans are its own."""
+    """Return the shape of a relation in the named schema, or None if its plans cannot be shared."""
     if relation.temporary_session or (not isinstance(relation, Sequence) and relation.rules):
         return None
     blanks = _Blanks(schema)
@@ -54,7 +54,7 @@ def shape_of(relation: StoredRelation, schema: str) -> Shape | None:
 
 
 class _Blanks:
-    """Makes copies of descriptors without their oids and their schema's name, and collects the oids."""
+    """Copies descriptors with their oids and their schema's name blanked out, and collects the oids."""
 
     def __init__(self, schema: str) -> None:
         self._schema = schema
@@ -76,7 +76,7 @@ class _Blanks:
         )
 
     def view(self, view: View, *ignored: str) -> Any:
-        """Its owner stays, because that role's rights and policies hold inside it."""
+        """Blank a view. The owner is kept, because that role's privileges and policies apply inside the view."""
         ignored += ("depends_on_routines",) if view.bindings else ()
         return self._without(
             view,
@@ -90,7 +90,7 @@ class _Blanks:
         )
 
     def _bindings(self, bindings: Bindings) -> Any:
-        """Relations, their keys and enums have partners. A cast could hide the oid of a constant in any value."""
+        """Blank the oids of relations, keys and enums. Oid constants prevent sharing, as a cast could hide them."""
         self.is_known &= all(oid < FIRST_USER_OID for oid in bindings.oids(Sort.CONSTANT))
         names = [
             self._without(
@@ -106,7 +106,7 @@ class _Blanks:
         return names, [self._without(row, ("oid",) if row.oid in relations else ()) for row in bindings.rows]
 
     def sequence(self, sequence: Sequence) -> Any:
-        """A plan holds nothing of a sequence but its oid."""
+        """Blank a sequence. A plan depends only on its oid."""
         return self._without(sequence, ("id", "schema_id"), (*_READ_WHEN_RUN, "owner", "storage_id", "owned_by"))
 
     def _columns(self, relation: Table | View) -> list[Any]:
@@ -127,14 +127,14 @@ class _Blanks:
         return self._without(index, ("id", "constraint_oid"), ("number", "comment"), columns=parts, predicate=predicate)
 
     def _triggers(self, relation: Table | View) -> list[Any]:
-        """A trigger's function and its arguments are taken from the table's own descriptor when it fires."""
+        """Blank the triggers. A trigger's function and arguments are read from the table's descriptor when it fires."""
         return [
             self._without(one, ("oid",), ("routine", "arguments", "comment"), condition=self._expression(one.condition))
             for one in relation.triggers
         ]
 
     def _policy(self, policy: Any) -> Any:
-        """Its roles may differ: `matching` compares which policies apply."""
+        """Blank a policy. Its roles may differ, because `matching` compares which policies apply."""
         using, check = (query and self.view(query, "owner") for query in (policy.using, policy.check))
         return self._without(policy, ("oid",), ("roles", "comment"), using=using, check=check)
 
@@ -148,7 +148,7 @@ class _Blanks:
         return self._oid(oid) if oid in ENUM_OIDS else oid
 
     def _oid(self, oid: int) -> int | None:
-        if oid in ENUM_OIDS:  # an enum and the array over it are exchanged together
+        if oid in ENUM_OIDS:  # an enum and its array type are substituted together
             self.oids += oid & ~1, oid | 1
             return -1 - oid % 2
         if oid < FIRST_USER_OID:
@@ -157,7 +157,7 @@ class _Blanks:
         return None
 
     def _expression(self, text: str | None) -> object:
-        """A sequence has a partner if the expression only draws from it."""
+        """Blank an expression. A sequence can be substituted if the expression only calls nextval on it."""
         stored = None if text is None else unpacked(text)
         if stored is None:
             return self._text(text)
