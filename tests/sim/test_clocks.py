@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from datetime import datetime
 from functools import partial
 from typing import Any
 from unittest.mock import patch
@@ -17,6 +19,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
+from shardforge.errors import QueryError
 from shardforge.shard.oracle import timekeeper
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.cluster_time import ClusterTime
@@ -135,6 +138,20 @@ async def skip_to_a_reserved_timestamp(cluster: Cluster) -> None:
 
 def test_the_commit_of_a_load_hides_no_later_commit() -> None:
     run_scene(skip_to_a_reserved_timestamp, nodes=1, shards=1)
+
+
+@given_by(run_scene, nodes=1, shards=1)
+async def test_a_repeated_commit_key_reports_the_time_of_its_commit(cluster: Cluster) -> None:
+    rows = await Rows.make(cluster)
+    await cluster.restart(1)
+    await rows.add()
+    assert lead_us(cluster) > SECOND, "timestamps differ from times"
+    client = await cluster.session(1)
+    await client.run("CREATE TABLE other (id int)", "BEGIN", "SET LOCAL shardforge.commit_key = '0'")
+    with pytest.raises(QueryError, match="belongs to another transaction") as refusal:
+        await client.run("INSERT INTO other VALUES (1)", "COMMIT")
+    reported = datetime.fromisoformat(re.findall(r"committed at (.*) \(", refusal.value.detail)[0])
+    assert 0 < (as_time(rows.moments[0]) - reported).total_seconds() < 2 * APART_SECONDS
 
 
 @pytest.mark.interpreted

@@ -17,7 +17,6 @@ from datetime import UTC, datetime, timedelta
 from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED
 from shardforge.encoding.keys import commit_key_record
 from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
-from shardforge.ids import Timestamp
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
@@ -33,13 +32,13 @@ async def announce(session: SessionState) -> None:
     transaction = session.transaction()
     if transaction.read_only:
         return
-    found = await claim(transaction, _place(session))
+    found = await claim(transaction, _record_key(session))
     if found is not None:
         session.notice(
             "NOTICE",
             COMMITTED_BEFORE,
             f'a transaction with {COMMIT_KEY} "{key}" has been committed already',
-            detail=_when(found.timestamp),
+            detail=_when(transaction, found),
             hint="COMMIT will discard this transaction's changes.",
         )
 
@@ -61,16 +60,16 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
     key = session.settings.commit_key
     if not key or transaction.read_only:
         return False
-    found = await claim(transaction, _place(session))
+    found = await claim(transaction, _record_key(session))
     if found is None:
         return False
-    _check_same(session, key, found)
+    _check_same(session, transaction, key, found)
     session.has_repeated_key = True
     session.notice(
         "NOTICE",
         COMMITTED_BEFORE,
         f'a transaction with {COMMIT_KEY} "{key}" was committed before: this one is discarded',
-        detail=_when(found.timestamp),
+        detail=_when(transaction, found),
     )
     return True
 
@@ -101,10 +100,10 @@ def record(session: SessionState, transaction: Transaction) -> None:
     """Write the key's record in the transaction. A transaction without writes needs no record."""
     if session.settings.commit_key and transaction.has_written:
         # Tables whose rows were only locked are recorded too, so a retry may write to them.
-        remember(transaction, _place(session), KeyRecord(_tables_locked(session, TableLockMode.ROW_SHARE)))
+        remember(transaction, _record_key(session), KeyRecord(_tables_locked(session, TableLockMode.ROW_SHARE)))
 
 
-def _place(session: SessionState) -> bytes:
+def _record_key(session: SessionState) -> bytes:
     return commit_key_record(session.database, session.user, session.settings.commit_key)
 
 
@@ -113,17 +112,18 @@ def _tables_locked(session: SessionState, least: TableLockMode) -> tuple[int, ..
     return tuple(sorted(t for t, modes in held.items() if modes >= 1 << least))
 
 
-def _check_same(session: SessionState, key: str, found: Committed) -> None:
+def _check_same(session: SessionState, transaction: Transaction, key: str, found: Committed) -> None:
     if set(_tables_locked(session, TableLockMode.ROW_EXCLUSIVE)) <= set(found.record.tables):
         return
     raise QueryError(
         f'{COMMIT_KEY} "{key}" belongs to another transaction',
         "22023",
-        detail=f"That transaction did not write to all the tables that this one writes to. {_when(found.timestamp)}",
+        detail=f"That transaction did not write to all the tables that this one writes to. {_when(transaction, found)}",
         hint="Use a new key for each transaction.",
     )
 
 
-def _when(timestamp: Timestamp) -> str:
-    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=timestamp)
-    return f"It was committed at {moment.isoformat(sep=' ')} (timestamp {timestamp})."
+def _when(transaction: Transaction, found: Committed) -> str:
+    time_us = transaction.coordinator.oracle.timeline.time_of(found.timestamp)
+    time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time_us)
+    return f"It was committed at {time.isoformat(sep=' ')} (timestamp {found.timestamp})."
