@@ -1,4 +1,4 @@
-"""What a node runs over its replicas for as long as it lives: its leaders, its way to all shards, and timestamps."""
+"""Assembles the services that a node runs on top of its replicas: leaders, shard client and timestamp oracle."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ from shardforge.shard.state.descriptor import META_START
 
 
 class Reclaimer(Protocol):
-    """The transactions of this node's process, as leaders ask for them."""
+    """The interface through which leaders query the transactions of this process."""
 
     def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
-        """A page of the locks in a shard, and whether more follow."""
+        """Return one page of the process's locks in a shard, and whether more pages follow."""
         ...
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
-        """Those of the transactions that have not ended."""
+        """Return those of `txns` that are still running."""
         ...
 
 
 class ShardServices:
-    """Made before the host starts. `nodes` lists those whose addresses are known."""
+    """A node's shard services. Create this before the host starts. `nodes` lists the nodes with known addresses."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class ShardServices:
         self.clock = clock = corrected_clock.machine
         self.blocking = blocking
         self.claimant: Reclaimer | None = None
-        """Set while the process is a member."""
+        """Set while the process is on the roster."""
         self._tasks = Tasks()
         self.client = ShardClient(host, network, nodes, clock)
         host.peers.on_answers = self.client.take_answers
@@ -82,25 +82,26 @@ class ShardServices:
 
     @property
     def controller(self) -> NodeId | None:
-        """The node that leads the meta shard, as far as this one has heard."""
+        """The node that leads the meta shard, according to the local shard map."""
         return self.client.router.shard_of(META_START).node or None
 
     async def _on_reclaim(self, asked: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:
         if asked[1].node != self.host.node:
-            self.client.learn(asked[1])  # first: what an earlier leader grants from now on is thrown away (rule R6)
+            # Update the map first, so that any lock that a previous leader still grants is ignored (rule R6).
+            self.client.learn(asked[1])
         return ([], False) if self.claimant is None else self.claimant.claims(*asked)
 
     async def _on_living(self, txns: list[TxnId]) -> list[TxnId]:
         return [] if self.claimant is None else self.claimant.living(txns)
 
     def start(self) -> None:
-        """Begin the work in the background."""
+        """Start the background jobs."""
         self.client.seed(replica.descriptor for replica in self.host.live if replica.group.alone)
         for job in (self.authority.job(), self.timekeeper.job(), self.leaders.job(), *self.leaders.garbage.jobs()):
             _ = self.host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
-        """End it, and all tenures."""
+        """End all tenures and stop the background jobs."""
         await self.leaders.stop()
         self.oracle.stop()
         await self._tasks.stop()

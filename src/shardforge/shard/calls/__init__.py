@@ -1,9 +1,10 @@
-"""This package defines what a shard's leader can be asked, and how its answer comes back.
+"""Defines the requests ("calls") that a shard's leader serves, and its responses ("answers").
 
-    messages      the base classes of calls and answers
-    replies       delivers an answer to a callback
-    verdicts      the outcomes of a commit
+    messages      base classes of calls and answers
+    replies       delivery of an answer to a callback
+    verdicts      the possible outcomes of a commit
 
-Each other module has the calls of one subject. `shard/client/` makes them, and `shard/leader/` answers them.
-A new call takes three files: its class with a free tag here, its function in a module's `HANDLERS`, and its caller.
+Each of the other modules defines the calls for one topic. `shard/client/` sends them and `shard/leader/` handles them.
+To add a call, define its class here with an unused tag, add its handler to the `HANDLERS` of a leader module, and write
+its caller.
 """

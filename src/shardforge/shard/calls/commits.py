@@ -1,4 +1,8 @@
-"""The calls of the commit protocol, and those by which a large transaction writes before its COMMIT."""
+"""Defines the calls of the commit protocol, and those that large transactions use to write before COMMIT.
+
+A call's `lock_epoch` identifies the lock reclaim under which the transaction got its oldest lock in the shard. The
+leader uses it to detect lost locks (rule R4). `shard/leader/commits.py` describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from shardforge.shard.state.command import Command, KeyValue
 
 
 class Reads(msgspec.Struct, frozen=True, array_like=True):
-    """What a serializable transaction has read in a shard, at its snapshot."""
+    """A serializable transaction's read set in one shard, and the snapshot at which it was read."""
 
     snapshot: Timestamp
     keys: list[bytes]
@@ -21,10 +25,10 @@ class Reads(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
-    """The whole COMMIT of a transaction in one shard: `Prewrite`, a timestamp, and `Decide`."""
+    """Commits a single-shard transaction in one call: prewrite, timestamp allocation and decision."""
 
     lock_epoch: Timestamp
-    """The reclaim under which its oldest lock in the shard was granted, or NO_LOCKS."""
+    """The lock reclaim under which the transaction got its oldest lock in the shard, or NO_LOCKS."""
     anchor: bytes
     writes: Sequence[KeyValue]
     reads: Reads | None
@@ -33,26 +37,29 @@ class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
 
 
 class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
-    """The first round: a pending commit for the writes and streams. A shard without the anchor replicates intents."""
+    """The first commit phase: creates a pending commit for `writes` and for any writes that were streamed earlier.
+
+    Shards that do not contain the anchor also replicate the writes as intents.
+    """
 
     lock_epoch: Timestamp
     anchor: bytes
     writes: Sequence[KeyValue]
     floor: Timestamp = Timestamp(0)
-    """The commit timestamp will be above it."""
+    """An exclusive lower bound on the commit timestamp."""
     allocates: bool = False
-    """Whether it wants `Prewritten`."""
+    """Whether the leader should allocate a timestamp and return it in `Prewritten`."""
     rewrites: bool = False
     """Whether the transaction may have deleted keys and written them again."""
 
 
 class Prewritten(Answer, frozen=True, tag=125):
     timestamp: Timestamp
-    """It was allocated after the prewrite. The commit takes the largest of its shards (rule R1)."""
+    """Allocated after the prewrite. The commit uses the largest timestamp returned by its shards (rule R1)."""
 
 
 class Check(TxnCall[Done], frozen=True, tag=13):
-    """Rule R3: the locks stand, and nothing that was read has changed up to the commit timestamp."""
+    """Validates that the locks are still held and that the read set is unchanged at `timestamp` (rule R3)."""
 
     lock_epoch: Timestamp
     timestamp: Timestamp
@@ -60,45 +67,48 @@ class Check(TxnCall[Done], frozen=True, tag=13):
 
 
 class Decide(TxnCall["Decided"], frozen=True, tag=14):
-    """The second round, in the tenure that has prewritten the anchor: a `Check`, and then the record."""
+    """The second commit phase: validates like `Check`, then writes the commit record.
+
+    Only the tenure that prewrote the anchor accepts this call.
+    """
 
     lock_epoch: Timestamp
     anchor: bytes
     timestamp: Timestamp
     reads: Reads | None
     early: bool
-    """Whether to answer once the leader alone has the entry: asynchronous replication."""
+    """Whether to respond as soon as the entry is durable on the leader (asynchronous replication)."""
 
 
 class Decided(Answer, frozen=True, tag=111):
     timestamp: Timestamp | None
-    """The commit timestamp. 0: the transaction has aborted. None: it has no record."""
+    """The commit timestamp, 0 if the transaction aborted, or None if it has no commit record."""
     final: bool = True
     finished: bool = False
-    """Whether this shard needs no `Finish`."""
+    """True if the caller does not need to send `Finish` to this shard."""
 
 
 class Finish(TxnCall[Done], frozen=True, tag=15):
-    """The transaction is over: its intents become versions, or go if the timestamp is 0, and its locks are free."""
+    """Ends a transaction: resolves its intents (or drops them if `timestamp` is 0) and releases its locks."""
 
     timestamp: Timestamp
     lock_epoch: Timestamp = NO_LOCKS
-    """Given by one that wrote nothing, which is refused unless its locks have stood until now."""
+    """Set by a transaction that wrote nothing. The call fails if the transaction has lost its locks."""
     ahead: bool = False
-    """Whether the timestamp was reserved, so that the oracle may not have come to it."""
+    """Whether `timestamp` is a reserved one, which the oracle may not have reached yet."""
     abandoned: bool = False
-    """Whether a call of the transaction was given up, and may yet arrive."""
+    """Whether the transaction abandoned a call that may still arrive."""
 
 
 class Inquire(TxnCall[Decided], frozen=True, tag=16):
-    """A process asks for the decision on its own commit. With `abort` there is one afterwards (rule R5)."""
+    """Asks for the outcome of the caller's own commit. With `abort`, an undecided commit is aborted (rule R5)."""
 
     anchor: bytes
     abort: bool
 
 
 class Settle(Call[Decided], frozen=True, tag=17):
-    """Another leader asks for the decision on intents that no process claims. They abort if there is none."""
+    """Sent by another leader to learn the outcome of orphaned intents. An undecided commit is aborted."""
 
     txn: TxnId
     anchor: bytes
@@ -113,7 +123,7 @@ class PendingTxns(Answer, frozen=True, tag=112):
 
 
 class ForgetRecords(Call[Done], frozen=True, tag=19):
-    """Removes records to which no intent refers any more."""
+    """Removes commit records that no intent refers to any longer."""
 
     records: Sequence[tuple[TxnId, bytes]]
 
@@ -122,30 +132,34 @@ class ForgetRecords(Call[Done], frozen=True, tag=19):
 
 
 class Stream(TxnCall[Granted], frozen=True, tag=20):
-    """Makes writes of a large transaction intents that nobody waits for. `loaded`: keys that come in files."""
+    """Writes intents for a large transaction before COMMIT. Readers do not wait for these intents.
+
+    `loaded` lists the keys whose rows arrive in files instead.
+    """
 
     step: int
     anchor: bytes
     writes: Sequence[KeyValue]
     loaded: Sequence[bytes] = ()
     retracted: Sequence[bytes] = ()
-    """Keys whose intents go, for ROLLBACK TO."""
+    """Keys whose intents should be removed, for ROLLBACK TO."""
 
 
 class UndoPrewrite(TxnCall[Done], frozen=True, tag=52):
-    """Takes back an undecided attempt to commit files: they go, and the streamed intents stay."""
+    """Undoes an undecided attempt to commit files. The files are dropped and the streamed intents are kept."""
 
     step: int
     lock_epoch: Timestamp
 
 
 class Order(Call[Done], frozen=True, tag=21):
-    """Orders a command on keys that nobody else uses; with `txn`, only while that has its pending commit here.
+    """Proposes a command that affects keys no other transaction uses.
 
-    The leader fills in its term. A command that is not applied raises 53100 or `MovedError`.
+    If `txn` is set, the call is accepted only while that transaction has a pending commit in the shard. The leader
+    fills in its term. Raises 53100 or `MovedError` if the command is not applied.
     """
 
     command: Command
     txn: TxnId = TxnId(0)
     step: int = 0
-    """It keeps the late pieces of one attempt out of the files of the next."""
+    """Prevents delayed file pieces of one attempt from ending up in the files of the next."""

@@ -1,4 +1,4 @@
-"""The calls for timestamps and the roster. The controller answers them as the meta shard's leader."""
+"""Defines the calls for timestamps and roster membership. The controller (the meta shard's leader) serves them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.shard.timeline.timeline import Segment
 
 
 class Allocate(Call["News"], frozen=True, tag=30):
-    """Asks for timestamps above `after`, which may be one that was reserved. INFINITY is whichever is reserved."""
+    """Allocates timestamps above `after`, which may be a reserved timestamp. INFINITY means above all reservations."""
 
     version: int
     """The version of the caller's roster."""
@@ -22,24 +22,27 @@ class Allocate(Call["News"], frozen=True, tag=30):
     """The newest segment of the caller's timeline."""
     unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
-    """Release 0.6.0 still sends these two fields, so no others can take their places."""
+    """Release 0.6.0 still sends these two fields, so their positions cannot be reused."""
 
 
 class Reserve(Call["News"], frozen=True, tag=31):
-    """Asks for a timestamp that the others come to so much later. There may be none."""
+    """Reserves a future timestamp, which normal allocation reaches after `distance_us`. The call may be refused."""
 
     distance_us: int
 
 
 class Join(Call["News"], frozen=True, tag=32):
-    """Asks for an incarnation in place of the one that the node has, or of 0. So a late copy ends no later run."""
+    """Requests a new incarnation to replace `former`, the node's current one (0 if it has none).
+
+    Naming `former` prevents a delayed duplicate of the call from ending a later incarnation.
+    """
 
     node: NodeId
     former: int
 
 
 class Renew(Call["News"], frozen=True, tag=33):
-    """Renews a process's lease, and says from which timestamp on it reads."""
+    """Renews a process's lease and reports the oldest timestamp at which the process may still read."""
 
     version: int
     incarnation: int
@@ -49,18 +52,18 @@ class Renew(Call["News"], frozen=True, tag=33):
 
 
 class Leave(Call["News"], frozen=True, tag=34):
-    """Says that a process has ended its sessions, or has exited."""
+    """Reports that a process has closed its sessions or has exited."""
 
     incarnation: int
 
 
 class News(Answer, frozen=True, tag=130):
     numbers: Sequence[int]
-    """The timestamps, or the incarnation that was given or renewed. Empty: the call was refused."""
+    """The allocated timestamps, or the incarnation that was granted or renewed. Empty if the call was refused."""
     last: Timestamp
     roster: Roster | None
-    """None where the caller has this one."""
+    """None if the caller already has the current roster."""
     horizon: Horizon | None = None
     segments: Sequence[Segment] | None = ()
-    """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
+    """The segments that the caller's timeline lacks up to `last`, or None if the response cannot supply them."""
     unused: Sequence[int] = ()

@@ -1,4 +1,4 @@
-"""The calls by which a process learns that it may read a copy on its machine."""
+"""Defines the calls that establish when a replica on the caller's machine is current enough to read (rule R10)."""
 
 from __future__ import annotations
 
@@ -11,21 +11,24 @@ from shardforge.ids import NodeId, ShardId, Timestamp
 from shardforge.shard.calls.messages import Answer, Call
 
 type Running = tuple[int, int, Sequence[bytes] | None]
-"""A pending commit: its transaction, its floor, and its keys. A commit with too many has None."""
+"""A pending commit: its transaction, a lower bound on its timestamp, and its keys (None if there are too many)."""
 type Footprints = dict[int, Sequence[bytes]]
-"""The footprints of the commits that do not list their keys, by transaction. One that has neither hides all keys."""
+"""For each commit that does not list its keys, the spans that cover them, by transaction.
+
+A commit with neither keys nor a footprint is assumed to affect every key.
+"""
 
 
 class AskReadIndex(Call["ReadIndex"], frozen=True, tag=43):
-    """Asks for the read index of a timestamp that was allocated before."""
+    """Asks for the read index of a timestamp that is already allocated."""
 
     timestamp: Timestamp
     owner: NodeId
-    """The node whose replica will be read. The leader tells it at once what is committed."""
+    """The node whose replica will be read. The leader sends it the commit index immediately."""
 
 
 class ReadIndex(Answer, frozen=True, tag=143):
-    """A replica that has applied entry `index` has every commit up to the timestamp, except for those running."""
+    """A replica that has applied entry `index` has every commit up to `timestamp`, except those in `running`."""
 
     timestamp: Timestamp
     index: int
@@ -34,7 +37,10 @@ class ReadIndex(Answer, frozen=True, tag=143):
 
 
 class Lent(msgspec.Struct, frozen=True, array_like=True):
-    """An owner's answer: how its replica is opened, and what the notes before `position` add up to."""
+    """The owner's response to a request to mirror its replica.
+
+    It describes how to open the replica, and the state that the board's notes before `position` add up to.
+    """
 
     engine: str
     board: int
@@ -46,7 +52,7 @@ class Lent(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopyName(NamedTuple):
-    """A replica that is read under one tenure of its shard."""
+    """Identifies a replica that is being read under one tenure of its shard."""
 
     shard: ShardId
     tenure: int
@@ -54,14 +60,14 @@ class CopyName(NamedTuple):
 
 
 class AskSnapshot(Call["SnapshotTime"], frozen=True, tag=44):
-    """Asks the controller for its last timestamp, and for the read indexes of shards that its process leads."""
+    """Asks the controller for its last timestamp, and for the read indexes of the shards that its process leads."""
 
     copies: Sequence[CopyName]
 
 
 class SnapshotTime(Answer, frozen=True, tag=144):
-    """No commit with a later timestamp had been acknowledged when the question arrived."""
+    """A snapshot timestamp. No commit with a later timestamp had been acknowledged when the request arrived."""
 
     timestamp: Timestamp
     indexes: dict[ShardId, tuple[int, ReadIndex]]
-    """Each read index comes with the tenure that has named it."""
+    """The read index of each shard, with the tenure that issued it."""

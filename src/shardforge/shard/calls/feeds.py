@@ -1,4 +1,8 @@
-"""The calls by which a change feed follows a leader's commits, and catches up with earlier ones."""
+"""Defines the calls that a change feed uses to follow a leader's commits and to catch up on earlier ones.
+
+A *watch* is a buffer at the leader that collects a *hint* (commit timestamp and key) for each write to the watched
+spans.
+"""
 
 from __future__ import annotations
 
@@ -10,23 +14,23 @@ from shardforge.shard.state.terms import Mark
 
 
 class Pull(Call["Pulled"], frozen=True, tag=40):
-    """Asks for the hints that a watcher does not have yet. It may be repeated, and may come late."""
+    """Fetches the hints that a watcher has not received yet. Duplicate and delayed calls are harmless."""
 
     node: NodeId
     watcher: int
     spans: Sequence[Bounds]
     """The watched spans, in key order."""
     infix: bytes
-    """Only keys that contain these bytes are noted."""
+    """Only keys that contain these bytes are recorded."""
     hints_max: int
     watch: int
     taken: int
-    """The number of hints that the watcher already has of that watch."""
+    """The number of hints that the watcher has already received from `watch`."""
     timestamp: Timestamp
     pending_max: int | None
-    """With None, the leader waits for the commits that may end up at or before the timestamp.
+    """If None, the leader waits for pending commits that may commit at or before `timestamp`.
 
-    With a number, it does not wait, and names up to that many of their keys instead.
+    Otherwise it does not wait, and returns up to this many of their keys instead.
     """
 
 
@@ -35,17 +39,17 @@ class Pulled(Answer, frozen=True, tag=140):
 
     watch: int
     floor: Timestamp
-    """The watch may have missed commits up to here."""
+    """The watch may have missed commits at or below this timestamp."""
     hints: Sequence[tuple[Timestamp, bytes]]
     more: bool
     closed: Timestamp
-    """No further hint will be at or below it."""
+    """The closed timestamp: all future hints will be above it."""
     pending: Sequence[bytes] | None
     """The keys of the commits that were not waited for, or None if there are too many."""
 
 
 class VersionsIn(Call["Versions"], frozen=True, tag=4):
-    """Asks for the applied versions of a span with timestamps in (after, until]. The caller has closed `until`."""
+    """Lists the applied versions in a span with timestamps in (after, until]. The caller must have closed `until`."""
 
     start: bytes
     end: bytes
@@ -55,27 +59,30 @@ class VersionsIn(Call["Versions"], frozen=True, tag=4):
 
 
 class Versions(Answer, frozen=True, tag=106):
-    """The key and timestamp of each, and the key from which there may be more; empty at the end."""
+    """The key and timestamp of each version, and the key at which to resume (empty if the span is exhausted)."""
 
     found: Sequence[tuple[bytes, Timestamp]]
     resume: bytes
 
 
 class AskMark(Call["Marked"], frozen=True, tag=45):
-    """Asks for a mark of the shard's history, behind the commits of some spans up to an allocated timestamp."""
+    """Asks for a mark: a position in the shard's log history that follows all commits to `spans` up to `timestamp`.
+
+    The timestamp must already be allocated.
+    """
 
     spans: Sequence[Bounds]
     timestamp: Timestamp
 
 
 class Marked(Answer, frozen=True, tag=145):
-    """The mark; None if the shard cannot give one."""
+    """The mark, or None if the shard cannot provide one."""
 
     mark: Mark | None
 
 
 class CheckMark(Call[Done], frozen=True, tag=46):
-    """Is refused with 72000 unless the shard has passed through a mark, and has the spans' later changes."""
+    """Fails with 72000 unless the shard's history includes `mark` and all later changes to `spans` are retained."""
 
     mark: Mark
     spans: Sequence[Bounds]
@@ -89,6 +96,6 @@ class ReadChanges(Call["Changed"], frozen=True, tag=41):
 
 
 class Changed(Answer, frozen=True, tag=141):
-    """The values of the first keys, at least of one."""
+    """The values before and after the commit, for a non-empty prefix of the requested keys."""
 
     values: Sequence[tuple[bytes | None, bytes | None]]

@@ -1,4 +1,9 @@
-"""The calls that lock rows, claims and spans, and give them back."""
+"""Defines the calls that acquire and release locks on rows, claims and spans.
+
+A *wish* specifies the lock strength for a key depending on whether the key has a row. A *claim* is a lock that exposes
+an uncommitted value to other writers, for deferrable keys and exclusion constraints. Claims that may conflict are
+grouped under a common *guard* key.
+"""
 
 from __future__ import annotations
 
@@ -15,22 +20,22 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
 
 NO_LOCKS: Final = INFINITY
-"""The lock epoch of a transaction that has no lock to lose: every missed reclaim lies before it."""
+"""The lock epoch of a transaction that holds no locks. It is later than any missed reclaim, so it always validates."""
 
 
 class LockWaitPolicy(enum.IntEnum):
-    """When a request waits for a row that others hold."""
+    """Specifies whether a lock request waits when other transactions hold the row."""
 
     NEVER = 0
     ALWAYS = 1
     FOR_ROW = 2
-    """Only a key with a row is waited for, or locked at all."""
+    """Lock the key, and wait for it, only if it has a row."""
     UNLESS_STAYING = 3
-    """A row is not waited for unless its holder may be deleting it."""
+    """Wait for an existing row only if its holder may be deleting it."""
 
 
 class LockRow(TxnCall["Granted"], frozen=True, tag=8):
-    """Locks one row. A transaction numbers its `step`s, so that a late one undoes no later one."""
+    """Locks one row. `step` is a per-transaction sequence number, so that a delayed call cannot undo a later one."""
 
     step: int
     key: bytes
@@ -41,15 +46,15 @@ class LockRow(TxnCall["Granted"], frozen=True, tag=8):
 
 
 class Granted(Answer, frozen=True, tag=110):
-    """For each key, whether it is locked, and its newest version. None: only `LockRow` can tell."""
+    """For each key, whether it was locked, and its newest version. None means that the caller must use `LockRow`."""
 
     lock_epoch: Timestamp
-    """The leader's last reclaim. The locks stand until their process misses a later one (rule R4)."""
+    """The leader's last lock reclaim. The locks stay valid until their process misses a later one (rule R4)."""
     rows: Sequence[tuple[bool, Entry] | None]
 
 
 class LockNext(TxnCall["NextLocked"], frozen=True, tag=24):
-    """Allocates a sequence's next value, and locks the key of the new row that gets it."""
+    """Allocates a sequence's next value and locks the key of the new row that will use it."""
 
     step: int
     serial: bytes
@@ -58,40 +63,41 @@ class LockNext(TxnCall["NextLocked"], frozen=True, tag=24):
 
 class NextLocked(Answer, frozen=True, tag=114):
     value: int | None
-    """None: the leader's process has no value at hand."""
+    """None if the leader's process cannot allocate a value without waiting."""
     keys: Sequence[bytes]
-    """The value's key, if that lies in the shard."""
+    """The key for the value, if that key is in this shard."""
     granted: Granted
 
 
 type Offered = tuple[bool, Entry] | None
-"""Whether a key is locked, and its newest version. None: only `LockRow` can tell."""
+"""Whether a key was locked, and its newest version. None means that the caller must use `LockRow`."""
 
 
 class Wish(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
-    """How a key is to be locked. That may depend on what the leader finds there."""
+    """Specifies how to lock a key, depending on whether the leader finds a row there."""
 
     vacant: LockStrength
     """The strength for a key without a row."""
     present: LockStrength | None
-    """The strength for a key with a row. None: the row is only read, unless somebody may be deleting it."""
+    """The strength for a key with a row. If None, the row is only read, unless it may be being deleted."""
     named: LockStrength | None = None
-    """The key is a unique entry, and the row that it names is locked too, with this strength."""
+    """If set, the key is a unique index entry, and the row that it points to is also locked with this strength."""
 
     @property
     def is_proposal(self) -> bool:
-        """Whether the key is for a new row that gives way to an existing one, as under ON CONFLICT."""
+        """Whether the key is for a proposed row that yields to an existing one, as under ON CONFLICT."""
         return self.present is not self.vacant
 
 
 PLAIN: Final = tuple(Wish(strength, strength) for strength in LockStrength)
-"""For each strength, the wish that does not depend on the row."""
+"""For each strength, the wish that uses it whether or not the key has a row."""
 
 
 class LockEach(TxnCall["GrantedEach"], frozen=True, tag=26):
-    """Locks those keys that need no waiting, each as its wish says.
+    """Locks the keys that can be locked without waiting, each according to its wish.
 
-    Once a proposal has met a row, only further proposals are carried out. The other keys were for the new row.
+    Once the key of a proposed row turns out to be taken, only further proposals are processed. The other keys were
+    needed only to insert the new row.
     """
 
     step: int
@@ -101,31 +107,31 @@ class LockEach(TxnCall["GrantedEach"], frozen=True, tag=26):
 class GrantedEach(Answer, frozen=True, tag=126):
     lock_epoch: Timestamp
     parts: Sequence[Sequence[Offered]]
-    """The rows of the first parts. A row that is not locked has its value if it was only read, and else none."""
+    """The results for a prefix of the parts. An unlocked row includes its value only if the wish was to read it."""
     named: Sequence[tuple[bytes, LockStrength, Offered]]
-    """The rows of this shard that the locked entries name."""
+    """The rows in this shard that the locked index entries point to."""
 
 
 class LockRun(TxnCall["RunLocked"], frozen=True, tag=28):
-    """Locks many rows that the transaction has just read, all or none. It waits for nobody, and sends no row back."""
+    """Locks many rows that the transaction has just read, all or none. It never waits and returns no row values."""
 
     step: int
     keys: Sequence[bytes]
     strength: LockStrength
     snapshot: Timestamp
-    """No row may have a later version."""
+    """Nothing is locked if any row has a version after this timestamp."""
     as_spans: bool
-    """Whether the transaction's spans are to hold the rows, in the place of row locks."""
+    """Whether to extend the transaction's span locks over the rows instead of taking row locks."""
 
 
 class RunLocked(Answer, frozen=True, tag=128):
     lock_epoch: Timestamp
     versions: Sequence[int] | None
-    """The version of each row, or none with `as_spans`. None: nothing was locked."""
+    """The version of each row (empty with `as_spans`), or None if nothing was locked."""
 
 
 class LockFirst(TxnCall["FirstLocked"], frozen=True, tag=47):
-    """Locks the first `count` rows that are free, and have no version after the snapshot. It waits for nobody."""
+    """Locks the first `count` rows that are free and have no version after the snapshot. It never waits."""
 
     step: int
     keys: Sequence[bytes]
@@ -137,11 +143,11 @@ class LockFirst(TxnCall["FirstLocked"], frozen=True, tag=47):
 class FirstLocked(Answer, frozen=True, tag=147):
     lock_epoch: Timestamp
     rows: Sequence[Entry | None]
-    """For each of the first keys, its newest version if it is locked. None: the row is skipped."""
+    """For a prefix of the keys: the newest version if the row was locked, or None if it was skipped."""
 
 
 class LockClaims(TxnCall["ClaimsLocked"], frozen=True, tag=29):
-    """Shares guards, locks claims under them, and lists those of other transactions. It waits for nobody."""
+    """Share-locks guards, locks claims under them, and lists other transactions' claims. It never waits."""
 
     step: int
     guards: Sequence[tuple[bytes, Sequence[bytes]]]
@@ -151,11 +157,11 @@ class LockClaims(TxnCall["ClaimsLocked"], frozen=True, tag=29):
 class ClaimsLocked(Answer, frozen=True, tag=129):
     lock_epoch: Timestamp
     rivals: Sequence[Sequence[bytes] | None]
-    """The others' claims under each guard. None: the guard cannot be shared now, and nothing was locked under it."""
+    """Other transactions' claims under each guard. None if the guard is unavailable, so nothing was locked under it."""
 
 
 class LockSpans(TxnCall[Done], frozen=True, tag=25):
-    """Names all of a transaction's locks on spans, and where all its intents lie."""
+    """Replaces the transaction's span locks, and reports the spans that contain all its intents."""
 
     step: int
     locks: Sequence[SpanLock]
@@ -163,14 +169,17 @@ class LockSpans(TxnCall[Done], frozen=True, tag=25):
 
 
 class Unlock(TxnCall[Done], frozen=True, tag=10):
-    """Weakens locks, or gives them back (None), and ends the transaction's wait."""
+    """Downgrades locks, or releases them if the strength is None, and cancels the transaction's lock wait."""
 
     step: int
     rows: Sequence[tuple[bytes, LockStrength | None]]
 
 
 class Withdraw(Unlock, frozen=True, tag=27):
-    """An `Unlock` after a `LockEach` was given up. Only the leader knows which named rows that call has locked."""
+    """An `Unlock` that follows an abandoned `LockEach`.
+
+    Only the leader knows which rows that call locked through index entries, so it releases those too.
+    """
 
     withdrawn: int
-    """The step of that call."""
+    """The step of the abandoned call."""

@@ -1,4 +1,9 @@
-"""The calls that run a whole statement at a leader: a lone change, or a short query."""
+"""Defines the calls that run a whole statement at a leader: a lone change or a short query.
+
+A *lone change* is a single-row write that is a transaction by itself. Its outcome is stored in a *receipt* until the
+sender confirms it. A leader may *decline* either call, in which case the call has no effect and the sender falls back
+to the general path.
+"""
 
 from __future__ import annotations
 
@@ -10,33 +15,33 @@ from shardforge.shard.calls.messages import Answer, Call, TxnCall
 
 
 class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
-    """A whole transaction: the leader locks a row, computes its change, and commits."""
+    """Runs a whole transaction: the leader locks a row, computes its change, and commits."""
 
     key: bytes
     change: Any
     """The SQL layer's description of the change. The leader passes it to its `Compute` hook."""
     confirmed: Sequence[TxnId]
-    """Earlier changes whose answers the sender has got."""
+    """Earlier changes whose responses the sender has received."""
     began_us: int | None = None
-    """When its transaction began. None: the change must not wait for a lock."""
+    """The transaction's start time, or None if the change must not wait for a lock."""
     timeout_ms: int = 0
-    """Its `lock_timeout`. After the refusals 55P03 and 40P01, the change counts as declined."""
+    """The session's `lock_timeout`. A change that fails with 55P03 or 40P01 is recorded as declined."""
 
 
 class FindReceipt(TxnCall["ChangeAnswer"], frozen=True, tag=61):
-    """Asks the present leader of its key for the outcome of a `ChangeRow`. The change waits for no lock any more."""
+    """Asks the key's current leader for the outcome of a `ChangeRow`, and cancels any lock wait of that change."""
 
 
 class ChangeMade(Answer, frozen=True, tag=160):
-    """Receipts store it, so it is a part of the data format too."""
+    """The result of a successful change. Receipts store it, so it is also part of the on-disk format."""
 
     timestamp: Timestamp
-    """That of its commit; 0 if there was nothing to write."""
+    """The commit timestamp, or 0 if there was nothing to write."""
     result: bytes
 
 
 class ChangeDeclined(Answer, frozen=True, tag=161):
-    """The change has had no effect, and never will have. Only `compute` gives a reason other than 0."""
+    """The change had no effect and never will. Only the `compute` hook returns a nonzero reason."""
 
     reason: int
 
@@ -46,14 +51,14 @@ DECLINED: Final = ChangeDeclined(0)
 
 
 class RunQuery(Call["QueryRows | ChangeDeclined"], frozen=True, tag=62):
-    """Asks for the result of a short query over the newest rows with a prefix. It is declined as a change is."""
+    """Runs a short query over the newest rows with a key prefix. The leader may decline it, like a change."""
 
     prefix: bytes
     query: bytes
 
 
 class QueryRows(Answer, frozen=True, tag=162):
-    """The encoded rows, and for each table or index how many scans have read how many rows."""
+    """The encoded rows, and the number of scans and of rows read for each table or index."""
 
     rows: Sequence[bytes]
     counts: Sequence[tuple[int, int, int]]

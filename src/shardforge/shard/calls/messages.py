@@ -1,4 +1,7 @@
-"""What all calls to a leader and their answers share. In the leader's own process they are passed as they are."""
+"""Defines the base types of calls to a leader and of their answers.
+
+Within the leader's own process, these objects are passed directly, without serialization.
+"""
 
 from __future__ import annotations
 
@@ -16,60 +19,60 @@ if TYPE_CHECKING:
     from shardforge.shard.calls.replies import Later
 
 A_co = TypeVar("A_co", bound="Answer", covariant=True)
-"""Declared, because `Call.answered_by` would make a type parameter invariant."""
+"""Declared explicitly, because `Call.answered_by` would make an inferred type parameter invariant."""
 
 type Handled[A: Answer] = A | Later[A] | Coroutine[Any, Any, A]
-"""What a handler returns: the answer, one that a callback will give, or work that needs a task."""
+"""A handler's result: an immediate answer, a `Later` that a callback completes, or a coroutine that needs a task."""
 type Handler[L] = Callable[[L, Any], Handled[Any]]
-"""`L` is the leader that a handler gets. Its class lies in a higher layer."""
+"""`L` is the type of the leader passed to a handler. It is a parameter because that class is in a higher layer."""
 
 
 class MovedError(ConsensusError):
-    """The tenure is over, and the call may or may not have been carried out. The caller looks its keys up again."""
+    """The tenure has ended, and the call may or may not have been executed. The caller must route its keys again."""
 
     def __init__(self) -> None:
         super().__init__("the shard has another leader by now", hint="Try again in a moment.")
 
 
 class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):  # noqa: UP046
-    """A call with the type of its answer. A new leader answers it during its reclaim, unless it is a `TxnCall`."""
+    """A request, parameterized by its answer type. A new leader defers only `TxnCall`s until after its lock reclaim."""
 
     since: ClassVar[ClusterVersion] = OLDEST
-    """The version that brings this kind. Until the gate allows it, the caller's own process refuses the call."""
+    """The cluster version that introduced this call. Until it is active, the caller's own process rejects the call."""
 
     @classmethod
     def answered_by[L](cls, handler: Callable[[L, Self], Handled[A_co]]) -> tuple[type, Handler[L]]:
-        """Pair this kind with its handler, so that mypy checks what that takes and gives."""
+        """Pair this call type with its handler, so that mypy checks the handler's argument and result types."""
         return cls, handler
 
 
 class TxnCall(Call[A_co], frozen=True):
-    """A call of a living process for one of its transactions."""
+    """A call on behalf of a transaction. The calling process must be on the roster."""
 
     txn: TxnId
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """An answer. A refusal is a DatabaseError."""
+    """A successful response. A failure is reported as a DatabaseError instead."""
 
 
 class Done(Answer, frozen=True, tag=100):
-    """The call was carried out."""
+    """The call succeeded."""
 
 
 class Moved(Answer, frozen=True, tag=101):
-    """The tenure is over. The caller gets a `MovedError`."""
+    """The tenure has ended. The caller gets a `MovedError`."""
 
 
 class Working(Answer, frozen=True, tag=102):
-    """The call takes a while. The caller asks for its answer again, by its number alone."""
+    """The call is still running. The caller polls for the answer by sending only the call's number."""
 
 
 DONE: Final = Done()
 
 
 class Location(msgspec.Struct, frozen=True, array_like=True):
-    """Where a shard is led."""
+    """Identifies the node and the tenure that lead a shard."""
 
     descriptor: ShardDescriptor
     node: NodeId

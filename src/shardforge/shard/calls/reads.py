@@ -1,4 +1,4 @@
-"""The calls that read rows at a timestamp, or the intents of a large transaction."""
+"""Defines the calls that read rows at a timestamp, and those that read a large transaction's own intents."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ class ReadKeys(Call["Found"], frozen=True, tag=1):
 
 
 class Found(Answer, frozen=True, tag=103):
-    """The versions of the first keys, at least of one."""
+    """The versions for a non-empty prefix of the requested keys."""
 
     versions: Sequence[Entry]
     unused: int = 0
-    """Release 0.6.0 still sends this field, so no other one can take its place."""
+    """Release 0.6.0 still sends this field, so its position cannot be reused."""
 
 
 class ScanSpans(Call["Scanned"], frozen=True, tag=2):
-    """Asks for up to `most` rows of each span, and `rows_max` in all. Rows that fail the filter may be left out."""
+    """Reads up to `most` rows of each span, and `rows_max` in total. Rows that fail the filter may be omitted."""
 
     spans: Sequence[Bounds]
     timestamp: Timestamp
@@ -37,32 +37,32 @@ class ScanSpans(Call["Scanned"], frozen=True, tag=2):
     rows_max: int
     remote_filter: bytes = b""
     is_salvage: bool = False
-    """Whether a quarantined shard answers too. `ScanPastDamage` cannot read backwards."""
+    """Whether a quarantined shard should serve the call too. Needed because `ScanPastDamage` cannot scan backwards."""
 
 
 class Scanned(Answer, frozen=True, tag=104):
-    """For each of the first spans, its rows and the bound up to which it was read."""
+    """For a prefix of the requested spans, the rows of each and the bound up to which it was read."""
 
     parts: Sequence[tuple[list[Pair], bytes]]
     unused: int = 0
     filtered: int = 0
-    """The rows that were read, and left out because they fail the filter."""
+    """The number of rows that were read but rejected by the filter."""
 
 
 class Sieve:
-    """Tells whether a row is to be sent, as any filter does. A scan seeks past the keys of other tables by `onward`."""
+    """A row filter that also provides `onward`, which lets a scan seek past the keys of other tables."""
 
     def __init__(self, passes: Callable[[bytes, bytes], bool], onward: Onward) -> None:
         self._passes = passes
         self.onward = onward
 
     def __call__(self, key: bytes, value: bytes) -> bool:
-        """Whether the row with this key and value is to be sent."""
+        """Return whether the row should be sent."""
         return self._passes(key, value)
 
 
 class ScanPastDamage(Call["Salvaged"], frozen=True, tag=23):
-    """Asks for the first rows of a span, up to and past the first gap that damaged files have left."""
+    """Reads the first rows of a span, continuing past the first gap caused by corrupt files."""
 
     start: bytes
     end: bytes
@@ -76,7 +76,7 @@ class Salvaged(Answer, frozen=True, tag=113):
 
 
 class IntentsIn(TxnCall["Intents"], frozen=True, tag=3):
-    """Asks for what a large transaction has streamed into a span."""
+    """Reads the intents that a large transaction has streamed into a span."""
 
     lock_epoch: Timestamp
     start: bytes
@@ -85,15 +85,18 @@ class IntentsIn(TxnCall["Intents"], frozen=True, tag=3):
 
 
 class IntentsOn(TxnCall["Intents"], frozen=True, tag=22):
-    """Asks for what it has streamed to keys. The answer has the first ones, and its `end` is the last of these."""
+    """Reads the intents that a large transaction has streamed to specific keys.
+
+    The response covers a prefix of the keys, and its `end` is the last key covered.
+    """
 
     keys: Sequence[bytes]
     lock_epoch: Timestamp | None = None
-    """With it, a key need not have an intent."""
+    """If set, a key without an intent is not an error."""
 
 
 class Intents(Answer, frozen=True, tag=105):
-    """All of them in the first part of the span."""
+    """All of the transaction's intents in the first part of the requested span."""
 
     start: bytes
     end: bytes
@@ -101,16 +104,19 @@ class Intents(Answer, frozen=True, tag=105):
 
 
 class Close(Call["ClosedAt"], frozen=True, tag=6):
-    """Closes a timestamp that was allocated before. Without `wait`, commits under way may close only an earlier one."""
+    """Closes an already allocated timestamp.
+
+    Without `wait`, pending commits may force an earlier one to be returned.
+    """
 
     timestamp: Timestamp
     wait: bool
     spans: Sequence[Bounds] = ()
-    """If there are any, it waits only for commits on their keys."""
+    """If not empty, wait only for commits that touch these spans."""
 
 
 class ClosedAt(Answer, frozen=True, tag=108):
-    """Every commit up to the timestamp is in the entries up to the index."""
+    """The log entries up to `index` contain every commit up to `timestamp`."""
 
     timestamp: Timestamp
     index: int

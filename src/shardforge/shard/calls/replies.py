@@ -1,4 +1,7 @@
-"""Delivers the outcome of a call to a callback. A future would cost a coroutine, and an iteration of the event loop."""
+"""Delivers the outcome of a call to a callback.
+
+Callbacks are used because a future would cost a coroutine and an extra iteration of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -13,34 +16,34 @@ from shardforge.scheduler.waiting import settle
 from shardforge.shard.calls.messages import MovedError
 
 type Reply[T] = Callable[[T | DatabaseError], None]
-"""A callback that gets an answer or an error once, perhaps before the function that took it has returned."""
+"""A callback that is invoked once with an answer or an error, possibly before the function that received it returns."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class Awaited:
-    """A call under way, as its caller sees it."""
+    """The caller's handle to a call in flight."""
 
     def __init__(self) -> None:
         self._listener: Reply[Any] | None = None
         self._worker: asyncio.Task[Any] | None = None
 
     def give_up(self) -> None:
-        """Drop the listener, and cancel the call's task if it has one. The call may still be carried out."""
+        """Abandon the call: drop the listener and cancel the task, if any. The call may still be executed."""
         self._listener = None
         if self._worker is not None:
             self._worker.cancel()
 
 
 class Later[T](Awaited):
-    """An outcome that will be known later, and is delivered to one listener."""
+    """A lightweight future, which delivers its outcome to a single listener."""
 
     def __init__(self) -> None:
         super().__init__()
         self._outcome: T | DatabaseError | None = None
 
     def then(self, reply: Reply[T]) -> Awaited | None:
-        """Set the listener. Return None if the outcome was known already, so that the listener has got it."""
+        """Set the listener. If the outcome is already known, invoke the listener immediately and return None."""
         if self._outcome is None:
             self._listener = reply
             return self
@@ -48,18 +51,18 @@ class Later[T](Awaited):
         return None
 
     def settle(self, outcome: T | DatabaseError) -> None:
-        """Give the outcome. Only the first one counts."""
+        """Set the outcome. Later calls are ignored."""
         if self._outcome is None:
             reply, self._listener, self._outcome = self._listener, None, outcome
             if reply is not None:
                 tell(reply, outcome)
 
     def break_off(self, error: DatabaseError) -> None:
-        """End with an error. `tell` calls this when a callback of this object has raised an exception."""
+        """Fail with an error. `tell` calls this when a callback method of this object raises an exception."""
         self.settle(error)
 
     def settle_by(self, task: asyncio.Task[T]) -> None:
-        """Take the outcome of a task. The task's owner logs internal errors, and cancels it when the node stops."""
+        """Take the outcome from a task. The task's owner logs internal errors, and cancels it when the node stops."""
         self._worker = task
         task.add_done_callback(self._worker_ended)
 
@@ -71,7 +74,7 @@ class Later[T](Awaited):
             self.settle(error if isinstance(error, DatabaseError) else internal_error())
 
     async def wait(self) -> T:
-        """Wait for the outcome, and return the answer or raise the error. If the waiter is cancelled, it gives up."""
+        """Wait for the outcome, and return the answer or raise the error. Cancelling the waiter abandons the call."""
         outcome = self._outcome
         if outcome is None:
             waiter: asyncio.Future[T | DatabaseError] = asyncio.get_running_loop().create_future()
@@ -87,10 +90,11 @@ class Later[T](Awaited):
 
 
 def tell[T](reply: Reply[T], outcome: T | DatabaseError) -> None:
-    """Call a reply, and log its exception instead of raising it. Others of the same frame or entry wait behind it.
+    """Invoke a reply callback, and log its exception instead of raising it.
 
-    If the failed reply is a method of an object with `break_off`, that method gets an error, so that the object's own
-    caller is still answered.
+    An exception must not propagate, because other callbacks of the same frame or log entry still have to run. If the
+    failed callback is a method of an object with `break_off`, that method is called with an error, so that the object's
+    own caller still gets a response.
     """
     try:
         reply(outcome)
@@ -102,5 +106,5 @@ def tell[T](reply: Reply[T], outcome: T | DatabaseError) -> None:
 
 
 def internal_error() -> DatabaseError:
-    """Return the error that a caller gets in place of an exception that was logged."""
+    """Return the error that is reported to a caller after an unexpected exception was logged."""
     return DatabaseError("a call to a shard failed: internal error; see error.log of its leader's node", "XX000")

@@ -1,4 +1,4 @@
-"""The calls that read or measure a shard's engine as it is, for backups, samples and sizes."""
+"""Defines the calls that read or measure a shard's raw engine contents, for backups, samples and size estimates."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.storage.tally import Tally
 
 
 class LandmarksIn(Call["Landmarks"], frozen=True, tag=42):
-    """Asks for keys that lie about evenly in the shard's part of a span, by the indexes of its files."""
+    """Asks for roughly evenly spaced keys in the shard's part of a span, taken from the indexes of its data files."""
 
     start: bytes
     end: bytes
@@ -26,7 +26,7 @@ class Landmarks(Answer, frozen=True, tag=142):
 
 
 class PairsIn(Call["Pairs"], frozen=True, tag=5):
-    """Asks for the first pairs of a span of the engine's own keys."""
+    """Reads the first key-value pairs in a span of raw engine keys."""
 
     start: bytes
     end: bytes
@@ -38,7 +38,7 @@ class Pairs(Answer, frozen=True, tag=107):
 
 
 class ReadPortion(Call["Portion"], frozen=True, tag=50):
-    """Asks for the first pairs of a span of the engine's own keys: `count_max`, or about a megabyte."""
+    """Reads the first key-value pairs in a span of raw engine keys, up to `count_max` or about a megabyte."""
 
     start: bytes
     end: bytes
@@ -46,9 +46,9 @@ class ReadPortion(Call["Portion"], frozen=True, tag=50):
 
 
 class ReadChangedPortion(Call["Portion"], frozen=True, tag=57):
-    """Like `ReadPortion`, but it may leave out the keys that have no version with after < timestamp <= until.
+    """Like `ReadPortion`, but may omit keys that have no version with after < timestamp <= until.
 
-    The span has versions or remembered deletions. The caller has closed `until`.
+    The span covers row versions or retained deletions. The caller must have closed `until`.
     """
 
     start: bytes
@@ -64,15 +64,15 @@ class Portion(Answer, frozen=True, tag=150):
 
 
 class Measure(Call["Measured"], frozen=True, tag=51):
-    """Asks about how much some spans of the shard hold."""
+    """Estimates the amount of data in some spans of the shard."""
 
     spans: Sequence[Bounds]
     remote_filter: bytes
-    """It tells by the key which rows count; empty: all do."""
+    """A filter on keys that selects the rows to count. If empty, all rows count."""
     spans_in_all: int
-    """The number of spans that the caller adds up. Their errors cancel out, so each needs a smaller sample."""
+    """The total number of spans that the caller sums. Their errors cancel out, so each needs a smaller sample."""
     enough: int = 0
-    """If this is not 0, the smallest sample will do, and the count may stop once it has reached this number."""
+    """If nonzero, the smallest sample is sufficient, and counting may stop once it reaches this number."""
 
 
 class Measured(Answer, frozen=True, tag=151):
@@ -86,13 +86,13 @@ class AskTally(Call["Tallied"], frozen=True, tag=69):
 
 
 class Tallied(Answer, frozen=True, tag=169):
-    """The bytes of the accounts."""
+    """The size of each account in bytes."""
 
     tally: Tally
 
 
 class Describe(Call["Description"], frozen=True, tag=7):
-    """Asks for a `Description`."""
+    """Asks for the shard's members, size and GC threshold."""
 
 
 class Description(Answer, frozen=True, tag=109):

@@ -1,4 +1,4 @@
-"""The outcomes of a commit as named values. Messages and the log write "aborted" as the timestamp 0 instead. PURE."""
+"""Defines named values for the outcome of a commit. Messages and the log encode "aborted" as timestamp 0. PURE."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from shardforge.ids import Timestamp
 
 
 class Committed:
-    """The transaction's writes are the versions of this timestamp."""
+    """The transaction committed, and its writes are versions at `timestamp`."""
 
     def __init__(self, timestamp: Timestamp) -> None:
         self.timestamp = timestamp
 
 
 class Aborted:
-    """None of the transaction's writes will ever be seen."""
+    """The transaction aborted. None of its writes will ever be visible."""
 
 
 class Retry:
-    """An attempt has had no effect, because a leader has changed. Another one may follow."""
+    """The attempt had no effect because a leader changed. It can be retried."""
 
 
 ABORTED: Final = Aborted()
@@ -29,10 +29,10 @@ Verdict = Committed | Aborted
 
 
 def verdict_of(timestamp: Timestamp) -> Verdict:
-    """The verdict that a message or a record holds."""
+    """Decode a verdict from the timestamp in a message or a commit record."""
     return Committed(timestamp) if timestamp else ABORTED
 
 
 def timestamp_of(verdict: Verdict) -> Timestamp:
-    """A verdict as messages and the log hold it."""
+    """Encode a verdict as a timestamp, for messages and the log."""
     return verdict.timestamp if isinstance(verdict, Committed) else Timestamp(0)

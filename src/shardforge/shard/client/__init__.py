@@ -1,6 +1,6 @@
-"""This package finds the leader of any key, and calls it.
+"""Routes a key to its shard's leader and sends calls to that leader.
 
-router      finds the shard of a key or span
-client      has a handle for each shard, through which calls reach its leader
-door        says what a handle knows of a leader in its own process
+router      maps a key or span to its shard
+client      keeps a handle for each shard, through which calls reach its leader
+door        the direct interface to a leader in the same process
 """

@@ -1,9 +1,11 @@
-"""The one way to a shard: call its leader. In the leader's process that is a function call, and elsewhere a message.
+"""Sends calls to shard leaders: by a function call in the leader's own process, and by a message otherwise.
 
-A process knows each shard by a handle, which stands for one tenure of one leader. A new leader's reclaim tells every
-process of it. That retires the old handle, and ends the calls that wait for a leader which has fallen silent. A process
-that has missed a reclaim, or has just begun, asks all nodes what they lead.
-Invariant: the handles tile the key space, and a tenure never gives way to an older one.
+A process has one handle (`Shard`) for each shard, which represents one tenure of one leader. A new leader's lock
+reclaim announces that leader to every process. This retires the old handle and fails the calls that were waiting for
+the unresponsive previous leader. A process that has missed a reclaim, or has just started, asks all nodes which shards
+they lead.
+
+Invariant: the handles cover the key space without gaps or overlaps, and a tenure is never replaced by an older one.
 """
 
 from __future__ import annotations
@@ -36,50 +38,53 @@ from shardforge.versions import NEWEST, too_early
 LOCATE: Final = "shard.locate"
 UNKNOWN: Final = ShardId(-1)
 UNREACHABLE_SECONDS: Final = 10.0
-"""How long a call looks for a leader."""
+"""How long a call keeps retrying while no leader can be reached."""
 ANSWER_SECONDS: Final = 2.5
-"""A call is repeated after this long without an answer. A leader says `Working` well before."""
+"""Timeout after which an unanswered call is retried. A live leader responds with `Working` well before this."""
 BYTES_A_SECOND: Final = 5e6
-"""A large call is given more time, as if the network had this speed."""
+"""The assumed network throughput, used to extend the timeout of large calls."""
 PAUSE_SECONDS_MIN: Final = 0.02
 BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
 LOCATE_SECONDS: Final = 0.5
 COPY_SECONDS: Final = 2.0
-"""How long a follower is given to catch up, for work that reads its files."""
+"""How long to wait for a follower to catch up before work that reads its files."""
 
 
 class Shard:
-    """The handle of a shard under one leader, or of a span while no leader is known."""
+    """A handle to a shard under one leader's tenure, or a placeholder for a span with no known leader."""
 
     def __init__(
         self, client: ShardClient, descriptor: ShardDescriptor, age: int, node: int = 0, local: Door | None = None
     ) -> None:
         self.id = descriptor.id
         self.descriptor = descriptor
-        """Its epoch is 0 where the span's shard is not known."""
+        """The descriptor's epoch is 0 if the span's shard is unknown."""
         self.node = NodeId(node)
         self.age = age
-        """The newest tenure that this process has heard of for any key of the span."""
+        """The newest tenure that this process has seen for any key in the span."""
         self.tenure = age if node else 0
         self.local = local
-        """The door to the leader, if that is in this process."""
+        """The direct interface to the leader, if the leader is in this process."""
         self.leader = None if local is None else local.applied
         self.retired = False
         self.answered: list[TxnId] = []
-        """The lone changes whose answers have come. The next lone change confirms them to the leader."""
+        """The lone changes whose responses have arrived. The next lone change confirms them to the leader."""
         self.recovering_at = 0.0
-        """When the span's next leader last said that it is still finding its intents."""
+        """When the span's next leader last reported that it is still recovering its intents."""
         self.listeners: list[Callable[[], None]] = []
-        """These are called when the handle is retired."""
+        """Callbacks that run when the handle is retired."""
         self.copy: Copy | None = None
-        """The replica on this machine that is read in place of a leader in another process."""
+        """A replica on this machine that serves reads instead of a leader in another process."""
         self.misses = 0
-        """How many reads have found no copy since `missed_ns`. `sharing/copies.py` opens one when they are many."""
+        """The number of reads that found no local copy since `missed_ns`.
+
+        `sharing/copies.py` opens one if it is high.
+        """
         self.missed_ns = 0
         self._client = client
 
     def retire(self) -> None:
-        """End this handle, because another one has taken its place. Its waiting calls get MovedError."""
+        """Invalidate this handle because another has replaced it. Its outstanding calls fail with MovedError."""
         self.retired, self.local, self.leader, self.copy = True, None, None, None
         for remote in [remote for remote in self._client.unanswered.values() if remote.shard is self]:
             remote.moved()
@@ -89,7 +94,7 @@ class Shard:
     # ---- calls -----------------------------------------------------------------------------------
 
     def call[A: Answer](self, call: Call[A], reply: Reply[A]) -> Awaited | None:
-        """Make a call, and give `reply` the answer or the error. Return None if `reply` was called already."""
+        """Send a call and pass its answer or error to `reply`. Return None if `reply` has already been invoked."""
         if (refusal := self._client.refusal_of(call)) is not None:
             reply(refusal)
             return None
@@ -103,13 +108,13 @@ class Shard:
         return None
 
     async def ask[A: Answer](self, call: Call[A]) -> A:
-        """Make a call, and return its answer. Raises the refusal, MovedError, or 57P03 if no leader is found."""
+        """Send a call and return its answer. Raises the leader's error, MovedError, or 57P03 if no leader is found."""
         if (refusal := self._client.refusal_of(call)) is not None:
             raise refusal
         leader = self.leader
         if leader is None:
             return await RemoteCall(self._client, self, call).begin().wait()
-        answer = leader.answer(call)  # what has to wait does so in the caller's coroutine
+        answer = leader.answer(call)  # any waiting happens in the caller's coroutine
         if isinstance(answer, Later):
             return await answer.wait()
         return answer if isinstance(answer, Answer) else await answer
@@ -117,9 +122,9 @@ class Shard:
     # ---- reads on this machine -------------------------------------------------------------------
 
     def reader(self, timestamp: int) -> VersionReader | None:
-        """Return a reader of a replica on this machine if that can be read at a timestamp, or else None.
+        """Return a reader for a replica on this machine that can serve `timestamp`, or None if there is none.
 
-        The replica then has every commit up to the timestamp, on each key that the reader `knows`.
+        The replica has every commit up to the timestamp for each key for which the reader's `knows` returns True.
         """
         leader = self.leader
         if leader is not None:
@@ -133,9 +138,9 @@ class Shard:
         return None
 
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
-        """Return this node's replica once its engine has all commits up to a timestamp, or None if it does not soon.
+        """Return this node's replica once its engine has all commits up to `timestamp`, or None if that takes too long.
 
-        With `spans`, only the commits on their keys are waited for. Raises what `ask` raises.
+        If `spans` is given, wait only for commits on those keys. Raises the same errors as `ask`.
         """
         replica = self._client.host.find(self.id)
         if replica is None:
@@ -149,9 +154,10 @@ class Shard:
 
 
 class RemoteCall[A: Answer](Later[A]):
-    """A call to another process. It is repeated until it is answered or its handle is retired.
+    """A call to another process. It is retried until it is answered or its handle is retired.
 
-    Invariant: only the answer to the last copy counts. So the leader has seen that there are several (rule R5).
+    Invariant: only the response to the latest attempt is accepted. This guarantees that the leader knows that the call
+    was sent more than once, and can reject a late duplicate (rule R5).
     """
 
     def __init__(self, client: ShardClient, shard: Shard, call: Call[A]) -> None:
@@ -161,15 +167,15 @@ class RemoteCall[A: Answer](Later[A]):
         self._call = call
         self._number = client.calls = client.calls + 1
         self._pause = 0.0
-        """The pause after the last lost copy, or 0 while none was lost."""
+        """The backoff after the last lost attempt, or 0 if no attempt was lost."""
         self.framed = False
-        """Whether its answer is to come in a frame. Only the first copy goes in one."""
+        """Whether the response is expected in a frame. Only the first attempt is sent in one."""
         self.silence = 0.0
-        """For how many seconds that answer has been missing, counted in ticks."""
+        """How long that response has been outstanding, in seconds accumulated by ticks."""
         self._heard = 0.0
 
     def begin(self) -> Later[A]:
-        """Send the first copy."""
+        """Send the first attempt."""
         if self.shard.retired:
             self.settle(MovedError())
         else:
@@ -200,7 +206,7 @@ class RemoteCall[A: Answer](Later[A]):
         self.take(outcome)
 
     def take(self, outcome: Answer | DatabaseError | None) -> None:
-        """Act on the outcome of the last copy. None means that the copy or its answer may be lost."""
+        """Handle the outcome of the latest attempt. None means that the request or its response may have been lost."""
         client, kind = self._client, type(outcome)
         if self._number not in client.unanswered:
             return
@@ -229,15 +235,15 @@ class RemoteCall[A: Answer](Later[A]):
         self.take(ConsensusError(problem, hint="Try again in a moment, or look at it with: shardforge cluster status"))
 
     def moved(self) -> None:
-        """End the call with MovedError, and ignore a late answer (rule R6).
+        """Fail the call with MovedError, and ignore any late response (rule R6).
 
-        The caller is told in the next iteration of the event loop, when the change of the map is over.
+        The caller is notified in the next iteration of the event loop, after the shard map has been fully updated.
         """
         del self._client.unanswered[self._number]
         asyncio.get_running_loop().call_soon(self.settle, MovedError())
 
     def give_up(self) -> None:
-        """Send no further copy."""
+        """Abandon the call and stop retrying it."""
         self._client.unanswered.pop(self._number, None)
         super().give_up()
 
@@ -249,20 +255,20 @@ class ShardClient:
         self.host = host
         self.network = network
         self.calls = clock.wall_us()
-        """The number of the last call. A process that starts again does not use its former numbers."""
+        """The number of the last call. It starts from the wall clock, so that a restarted process reuses no numbers."""
         self.unanswered: dict[int, RemoteCall[Any]] = {}
         self.listeners: list[Callable[[], None]] = []
-        """These are called when the map has changed."""
+        """Callbacks that run when the shard map changes."""
         self.recovering: list[Location] = []
-        """The leaders here that are finding their intents. Their tenure is still 0."""
+        """The local leaders that are still recovering their intents. Their tenure is still 0."""
         self.replica_reads = 0
-        """How often a replica was read here that another node leads."""
+        """The number of local reads of a replica whose shard is led by another node."""
         self.on_miss: Callable[[Shard], None] = lambda _shard: None
-        """This is called when a read has found neither the leader nor a copy here."""
+        """Called when a read finds neither the leader nor a usable copy on this machine."""
         self._nodes = nodes
         self._clock = clock
         self._is_upgraded = False
-        """Whether the gate has allowed the newest version. It never closes again, so no call has to ask it any more."""
+        """Caches that the version gate allows the newest version. That never reverts, so calls can skip the check."""
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
         self._searched = -PAUSE_SECONDS_MIN
         self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
@@ -277,47 +283,47 @@ class ShardClient:
         return all(node == self.host.node for node in self._nodes())
 
     def distance_seconds(self, node: NodeId) -> float:
-        """Return how much longer than usual an answer from a far node is waited for."""
+        """Return the extra time to allow for a response from a distant node."""
         return self.host.surroundings.longer_us.get(node, 0) / 1e6
 
     def refusal_of(self, call: Call[Answer]) -> DatabaseError | None:
-        """Return 55000 for a call that the cluster's version does not allow yet, wherever its leader is."""
+        """Return error 55000 if the cluster version does not allow the call yet, even if its leader is local."""
         if self._is_upgraded:
             return None
         self._is_upgraded = self.host.gate.allows(NEWEST)
         return None if self.host.gate.allows(call.since) else too_early(f"the call {type(call).__name__}", call.since)
 
     def failure(self, shard: Shard) -> Exception | None:
-        """Return the error that has stopped a shard's replica here, if no other node can lead that shard."""
+        """Return the error that stopped the shard's local replica, if no other node can lead that shard."""
         replica = self.host.find(shard.id)
         return replica.failure if replica is not None and replica.group.alone else None
 
     # ---- calls in frames -------------------------------------------------------------------------
 
     def take_answers(self, answers: Sequence[Returned]) -> None:
-        """Pass on the answers of a frame."""
+        """Dispatch the responses in a frame to their calls."""
         for number, answer in answers:
             remote = self.unanswered.get(number)
             if remote is not None and remote.framed:
                 remote.take(decode_error(answer) if isinstance(answer, bytes) else answer)
 
     def repeat_calls(self, node: NodeId) -> None:
-        """Repeat the calls that went to a node in frames, because its connection has broken."""
+        """Retry the calls that were sent to a node in frames, because the connection to it broke."""
         for remote in list(self.unanswered.values()):
             if remote.framed and remote.shard.node == node:
                 remote.take(None)
 
     def tick(self, seconds: float) -> None:
-        """Count `seconds` of silence, and repeat the calls whose frames have gone unanswered for too long."""
+        """Advance the calls' timers by `seconds`, and retry the calls sent in frames that have timed out."""
         for remote in list(self.unanswered.values()):
             remote.silence += seconds
             if remote.framed and remote.silence >= ANSWER_SECONDS:
                 remote.take(None)
 
-    # ---- calls that follow moves -----------------------------------------------------------------
+    # ---- calls that follow leader changes --------------------------------------------------------
 
     async def ask_at[A: Answer](self, key: bytes, call: Call[A]) -> A:
-        """Call the leader of a key, and follow the key if it moves. Raises what `Shard.ask` does, except MovedError."""
+        """Call the leader of a key, retrying on MovedError. Raises the other errors of `Shard.ask`."""
         while True:
             try:
                 return await self.router.shard_of(key).ask(call)
@@ -325,7 +331,7 @@ class ShardClient:
                 continue
 
     async def ask_over[A: Answer](self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
-        """Call the leaders of all keys in the spans, and return their answers. Raises what `ask_at` raises."""
+        """Call the leader of every shard that overlaps the spans, and return the answers. Raises like `ask_at`."""
         found: list[tuple[Shard, A]] = []
         while True:
             shards = list({shard: None for start, end in spans for shard, _, _ in self.router.shards_of(start, end)})
@@ -339,7 +345,7 @@ class ShardClient:
     # ---- the map ---------------------------------------------------------------------------------
 
     def learn(self, location: Location, local: Door | None = None) -> None:
-        """Enter what a leader has said of itself into the map, unless a newer tenure is known there."""
+        """Record a leader's location in the map, unless a newer tenure is already known for its span."""
         span = location.descriptor.span
         if not location.tenure:
             for shard, _, _ in self.router.shards_of(span.start, span.end):
@@ -348,14 +354,14 @@ class ShardClient:
             self._install(Shard(self, location.descriptor, location.tenure, location.node, local))
 
     def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
-        """Enter shards without a leader into the map, in the spans of which nothing is known yet."""
+        """Add leaderless handles for shards whose spans are still entirely unknown."""
         for descriptor in descriptors:
             known = [shard for shard, _, _ in self.router.shards_of(descriptor.span.start, descriptor.span.end)]
             if not any(shard.descriptor.epoch for shard in known):
                 self._install(Shard(self, descriptor, min([shard.age for shard in known])))
 
     def forget(self, shard: Shard) -> None:
-        """Replace a handle whose tenure is over by one without a leader."""
+        """Replace a handle whose tenure has ended with a leaderless one."""
         if not shard.retired:
             self._install(Shard(self, shard.descriptor, shard.age))
 
@@ -375,7 +381,7 @@ class ShardClient:
         return Shard(self, ShardDescriptor(UNKNOWN, Span(start, end), 0), age)
 
     def search(self) -> None:
-        """Ask the other nodes what they lead, unless that was done a moment ago."""
+        """Ask the other nodes which shards they lead. Repeated searches are rate-limited."""
         if self.now() - self._searched < PAUSE_SECONDS_MIN:
             return
         self._searched = self.now()
@@ -388,7 +394,7 @@ class ShardClient:
                 asked.add_done_callback(partial(self._located, node))
 
     async def locate(self) -> None:
-        """Return when the nodes that answer have said what they lead."""
+        """Search for leaders, and wait until every node has responded or timed out."""
         self.search()
         if self._searches:
             await asyncio.wait(self._searches.values())
@@ -405,7 +411,7 @@ class ShardClient:
 
 
 class _Gathering[A: Answer](Later[list[A | None]]):
-    """The outcomes of several calls."""
+    """Collects the outcomes of several concurrent calls."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -437,16 +443,16 @@ class _Gathering[A: Answer](Later[list[A | None]]):
 
 
 def call_all[A: Answer](calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
-    """Make several calls at once. `reply` gets the list that `ask_all` would return, or its error."""
+    """Send several calls concurrently. `reply` receives the list that `ask_all` would return, or its error."""
     gathering: _Gathering[A] = _Gathering()
     gathering.begin(calls).then(reply)
     return gathering
 
 
 async def ask_all[A: Answer](calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
-    """Make calls at once, and return their answers; None for each that met MovedError.
+    """Send several calls concurrently, and return their answers, with None for each that failed with MovedError.
 
-    Raises: the first other error, when all calls have ended.
+    Raises: the first other error, after all calls have completed.
     """
     if len(calls) != 1:
         gathering: _Gathering[A] = _Gathering()

@@ -1,7 +1,7 @@
-"""What a shard's handle knows of a leader in its own process. `shard/leader/` implements these classes.
+"""Declares the direct interface (the *door*) to a leader in the same process. `shard/leader/` implements it.
 
-A leader is itself a client of other shards, so the client cannot import it.
-They are base classes and not protocols, because compiled code calls the methods of a class much faster.
+A leader is itself a client of other shards, so the client package cannot import it. These are base classes rather than
+protocols, because compiled code calls the methods of a class much faster.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from shardforge.storage.newest_cache import Entry
 
 
 class Tenure(ShardReader):
-    """A leader, as far as the handle passes calls and reads to it."""
+    """The part of a leader that a shard handle uses for calls and reads."""
 
     @property
     @abstractmethod
     def location(self) -> Location:
-        """What other processes need in order to call this tenure."""
+        """The address that other processes need to call this tenure."""
 
     @abstractmethod
     def reads_at(self, timestamp: int) -> bool:
@@ -34,48 +34,48 @@ class Tenure(ShardReader):
 
     @abstractmethod
     def answer[A: Answer](self, call: Call[A]) -> Handled[A]:
-        """Carry out a call for a coroutine, which awaits the result unless it is the answer. Raises the refusal."""
+        """Execute a call for a coroutine. Return the answer or something to await, or raise the call's error."""
 
     @abstractmethod
     def begin[A: Answer](self, call: Call[A]) -> A | DatabaseError | Later[A]:
-        """Carry out a call for a caller that takes a callback. A call that has to wait gets a task."""
+        """Execute a call for a callback-based caller. A call that has to wait runs in a task."""
 
 
 class LocalDecision(Later[Decided]):
-    """The outcome of a commit that its own process leads."""
+    """The outcome of a commit in a shard that the committing process leads."""
 
     def __init__(self) -> None:
         super().__init__()
         self.unrecorded: Timestamp | None = None
-        """The commit's timestamp, if its entry has no commit record.
+        """The commit timestamp, if the commit was proposed without a commit record.
 
-        Should the tenure end before the answer, the caller can tell from its rows whether that entry was applied.
+        If the tenure ends before the outcome is known, the caller checks its rows to see whether the entry was applied.
         """
 
 
 class Door:
-    """The steps that a transaction takes at a leader in its own process without a call, because they never wait.
+    """Non-blocking operations that a transaction performs directly on a leader in its own process.
 
-    A step that declines has changed nothing that matters, and its caller makes the call instead.
+    An operation that reports failure has no relevant side effects, and its caller falls back to a regular call.
     """
 
     def __init__(self, applied: Tenure) -> None:
         self.applied = applied
-        """Reads the replica as it is. This suits callers that need neither a lease nor the pending commits."""
+        """Reads the replica's applied state, for callers that need neither a lease nor the pending commits."""
 
     @property
     @abstractmethod
     def lock_epoch(self) -> Timestamp | None:
-        """The lock reclaim under which the leader grants locks, or None while it grants none (rule R6)."""
+        """The lock reclaim under which the leader grants locks, or None if it is not granting locks (rule R6)."""
 
     @property
     @abstractmethod
     def serves(self) -> bool:
-        """Whether the leader would take a transaction's call at once."""
+        """Whether the leader can serve a transaction's call immediately."""
 
     @abstractmethod
     def try_newest(self, key: bytes) -> Entry | None:
-        """Return the newest committed version of a row, or None if finding it would mean waiting (rule R2)."""
+        """Return the newest committed version of a row, or None if that would require waiting (rule R2)."""
 
     @abstractmethod
     def prefetch(self, keys: Sequence[bytes]) -> None:
@@ -83,11 +83,11 @@ class Door:
 
     @abstractmethod
     def try_lock(self, txn: TxnId, step: int, key: bytes, strength: LockStrength, version: int) -> bool:
-        """Lock a row whose newest version was just read, unless somebody is in the way. Requires a `lock_epoch`."""
+        """Lock a row whose newest version was just read. Return False on a conflict. Requires a `lock_epoch`."""
 
     @abstractmethod
     def vacant_since(self, txn: TxnId, keys: Sequence[bytes]) -> int | None:
-        """Return the timestamp since which none of the keys has a row, or None if one may have a row or a lock."""
+        """Return the timestamp since which none of the keys has had a row, or None if one may have a row or a lock."""
 
     @abstractmethod
     def lock_vacant(self, txn: TxnId, step: int, keys: Sequence[bytes]) -> None:
@@ -95,22 +95,28 @@ class Door:
 
     @abstractmethod
     def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
-        """Return the newest committed versions of many keys, or None unless each is a row that is at hand (rule R2)."""
+        """Return the newest committed versions of many keys (rule R2).
+
+        Return None unless every key has a row that can be read without waiting.
+        """
 
     @abstractmethod
     def try_lock_rows(
         self, txn: TxnId, step: int, keys: Sequence[bytes], strength: LockStrength, rows: list[tuple[int, bytes]]
     ) -> bool:
-        """Lock all rows that `try_rows` has just read, or none if any has a holder. Requires a `lock_epoch`."""
+        """Lock all rows that `try_rows` just read, or none if another transaction holds any.
+
+        Requires a `lock_epoch`.
+        """
 
     @abstractmethod
     def try_unlock(self, txn: TxnId, key: bytes, kept: LockStrength | None) -> bool:
-        """Weaken a lock to the strength `kept`, or release it if that is None."""
+        """Downgrade a lock to the strength `kept`, or release it if `kept` is None."""
 
     @abstractmethod
     def try_commit(self, call: OnePhaseCommit) -> LocalDecision | None:
-        """Begin a commit in this shard alone. Unless it has to wait, it writes no commit record."""
+        """Start a single-shard commit. It writes a commit record only if it has to wait."""
 
     @abstractmethod
     def try_finish(self, txn: TxnId, verdict: Verdict, lock_epoch: Timestamp | None) -> bool:
-        """End a small transaction. With a `lock_epoch`, its locks must have stood since that reclaim (rule R3)."""
+        """End a small transaction. If `lock_epoch` is given, its locks must have been held since then (rule R3)."""

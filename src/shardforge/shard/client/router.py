@@ -1,6 +1,6 @@
-"""Finds the shard of a key or span, by bisection over the sorted starts of the shards.
+"""Maps a key or span to its shard, by binary search over the shards' start keys.
 
-The map changes with each split and each new leader, so whoever has waited asks again.
+The map changes on every split and leader change, so callers must look up their keys again after waiting.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from shardforge.shard.state.descriptor import ShardDescriptor, tiles
 
 
 class Routed(Protocol):
-    """Anything that stands for one shard, and so can be an entry of the map."""
+    """An entry of the map: any object that represents one shard."""
 
     @property
     def descriptor(self) -> ShardDescriptor: ...
 
 
 class Router[R: Routed]:
-    """The shard map of this node, pointing at the shards' leaders."""
+    """This node's map from keys to shard handles."""
 
     __slots__ = ("_ends", "_shards", "_starts", "generation")
 
     def __init__(self, shards: Iterable[R]) -> None:
         self.generation = 0
-        """This number grows with every change of the map."""
+        """Incremented on every change of the map."""
         self.replace(shards)
 
     def replace(self, shards: Iterable[R]) -> None:
@@ -39,11 +39,12 @@ class Router[R: Routed]:
         self._ends = [shard.descriptor.span.end for shard in ordered]
 
     def splice(self, shards: list[R]) -> None:
-        """Put neighbours, in key order, in the place of those that have the same keys together."""
+        """Replace the entries that cover the same key range as `shards`, which must be adjacent and in key order."""
         first = bisect_left(self._starts, shards[0].descriptor.span.start)
         behind = bisect_right(self._ends, shards[-1].descriptor.span.end)
         self.generation += 1
-        self._shards = [*self._shards[:first], *shards, *self._shards[behind:]]  # callers may be amid the old list
+        # Build a new list, because callers may be iterating over the old one.
+        self._shards = [*self._shards[:first], *shards, *self._shards[behind:]]
         self._starts[first:behind] = [shard.descriptor.span.start for shard in shards]
         self._ends[first:behind] = [shard.descriptor.span.end for shard in shards]
 
@@ -57,7 +58,7 @@ class Router[R: Routed]:
         return self._shards[bisect_right(self._starts, key) - 1]
 
     def part(self, start: bytes, end: bytes, *, reverse: bool = False) -> tuple[R, bytes, bytes]:
-        """The first shard that [start, end) touches, with its part of it; the last one in reverse."""
+        """Return the first shard that overlaps [start, end), or the last if `reverse`, and the overlap's bounds."""
         starts = self._starts
         position = (bisect_left(starts, end) if reverse else bisect_right(starts, start)) - 1
         return (
@@ -67,14 +68,14 @@ class Router[R: Routed]:
         )
 
     def walk(self, start: bytes, end: bytes) -> Iterator[tuple[R, bytes, bytes]]:
-        """Like `shards_of`, but each part is found by the map of the moment at which it is asked for."""
+        """Like `shards_of`, but lazy: each part is looked up in the map that is current when the part is requested."""
         while start < end:
             found = self.part(start, end)
             start = found[2]
             yield found
 
     def shards_of(self, start: bytes, end: bytes) -> list[tuple[R, bytes, bytes]]:
-        """The shards that [start, end) touches, in key order, each with its part of the span."""
+        """Return the shards that overlap [start, end), in key order, each with the bounds of the overlap."""
         if start >= end:
             return []
         parts = []

@@ -1,11 +1,16 @@
-"""The layout of a process's page of shared memory. Only that process writes it, so there is no lock to keep. PURE.
+"""Defines the shared memory in which a process publishes its state to the other processes of its machine.
 
-    page     node, time of its last question, the controller's lease and last timestamp; then BOARDS boards
-    board    generation, end of the notes, the leader's lease, the last entry written; then a ring of notes
+Each process has one *page*, which only that process writes, so no lock is needed. A page contains *boards*. A board is
+a ring buffer of change records (*notes*) about one replica.
 
-A *board* serves one replica at a time, and each use has a new generation. A note counts once the end has moved behind
-it, so a writer that is killed or stopped amid a note has said nothing. A reader copies notes first, and then looks
-whether the writer can have come round to them, or has begun another generation.
+    page     node, time of its last snapshot request, the controller's lease and last timestamp; then BOARDS boards
+    board    generation, end offset of the notes, the leader's lease, the last entry written; then the ring of notes
+
+A board's generation changes each time the board is reused. A note becomes visible only when the end offset moves past
+it, so a writer that is killed or paused in the middle of a note has published nothing. A reader first copies the notes,
+and then checks that the writer cannot have overwritten them and has not started a new generation.
+
+PURE.
 """
 
 from __future__ import annotations
@@ -19,21 +24,21 @@ from shardforge.ids import NodeId
 
 BOARDS: Final = 16
 PAGE_BYTES: Final = 8 << 20
-"""Only the boards that were used take memory."""
+"""Only the boards that have been used occupy physical memory."""
 
 PREWRITTEN: Final = 0
-"""The note of a pending commit: its transaction, its floor, and its keys."""
+"""Note kind for a new pending commit: its transaction, the lower bound on its timestamp, and its keys."""
 REMOVED: Final = 1
-"""The note that a transaction's pending commit is gone."""
+"""Note kind for the removal of a transaction's pending commit."""
 WRITING: Final = 2
-"""The note of a batch that the engine is about to take: its last entry, its bytes, and its `Commits`."""
+"""Note kind for a batch that is about to be written to the engine: its last entry, its size and its `Commits`."""
 PREWRITTEN_MANY: Final = 3
-"""As `PREWRITTEN`, with the commit's footprint in place of its keys."""
+"""Like `PREWRITTEN`, but with the spans that cover the commit (its footprint) instead of its keys."""
 WRITING_MUCH: Final = 4
-"""As `WRITING`, with only the keys of the versions."""
+"""Like `WRITING`, but with only the keys of the new versions."""
 
 type Note = tuple[int, int, int, Any]
-"""The kind, two numbers, and a list. None in place of a list of keys stands for all keys."""
+"""A note's kind, two numbers and a list. None instead of a list of keys means all keys."""
 
 _WORD_BYTES: Final = 8
 _HEAD_BYTES: Final = 64
@@ -48,11 +53,11 @@ _LAST: Final = 3
 _encode: Final = msgspec.msgpack.Encoder().encode
 type _Item = bytes | tuple[int, list[tuple[bytes, bytes | None]]]
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, int, int, list[_Item] | None]).decode
-"""Compiled code takes no list in place of a tuple, so the decoder has to know the types."""
+"""The decoder needs exact types, because compiled code does not accept a list where a tuple is declared."""
 
 
 class Board:
-    """The notes about one replica. Its owner calls the methods that write."""
+    """A ring buffer of notes about one replica. Only the replica's owner may call the methods that write."""
 
     def __init__(self, memory: memoryview) -> None:
         self._words: Any = memory[:_HEAD_BYTES].cast("q")
@@ -62,30 +67,30 @@ class Board:
 
     @property
     def generation(self) -> int:
-        """The number of the board's present use."""
+        """Identifies the board's current use."""
         generation: int = self._words[_GENERATION]
         return generation
 
     @property
     def end(self) -> int:
-        """The number of bytes that were ever noted here."""
+        """The end offset of the notes: the total number of bytes ever written to the ring."""
         end: int = self._words[_END]
         return end
 
     @property
     def lease_until_us(self) -> int:
-        """The end of the lease under which the replica leads, by the machine's monotonic clock, or 0."""
+        """When the replica's leader lease expires on the machine's monotonic clock, or 0 if it has none."""
         until_us: int = self._words[_LEASE_US]
         return until_us
 
     @property
     def written(self) -> int:
-        """The last entry that the engine has taken."""
+        """The index of the last entry written to the engine."""
         index: int = self._words[_LAST]
         return index
 
     def begin(self, generation: int) -> None:
-        """Begin another generation. The readers of the former one get nothing more."""
+        """Start a new generation, which invalidates the readers of the previous one."""
         self._words[_GENERATION] = generation
         self._words[_LEASE_US] = 0
 
@@ -98,12 +103,12 @@ class Board:
         self._words[_LAST] = index
 
     def post(self, kind: int, first: int, second: int, keys: Sequence[bytes] | None) -> None:
-        """Add a note. If its keys would take too much of the ring, it is about all keys."""
+        """Append a note. If its keys would take up too much of the ring, the note applies to all keys instead."""
         if not self.try_post(kind, first, second, keys):
             self.try_post(kind, first, second, None)
 
     def try_post(self, kind: int, first: int, second: int, items: Sequence[object] | None) -> bool:
-        """Add a note, or return False if its list would take too much of the ring."""
+        """Append a note, or return False if its list would take up too much of the ring."""
         body: bytes = _encode((kind, first, second, items))
         if items is not None and _LENGTH_BYTES + len(body) > self._note_bytes_max:
             return False
@@ -119,12 +124,12 @@ class Board:
         return True
 
     def notes(self, generation: int, start: int, end: int) -> list[Note] | None:
-        """Return the notes between two former values of `end`, or None if they are not there any more."""
+        """Return the notes between two earlier values of `end`, or None if they may have been overwritten."""
         at, size = start % self._size, min(end - start, self._size)
         data = bytes(self._ring[at : at + size])
         if len(data) < size:
             data += bytes(self._ring[: size - len(data)])
-        # The writer may be amid one more note behind the end.
+        # The writer may be in the middle of one more note beyond the end offset.
         if self.end + self._note_bytes_max - start > self._size or self.generation != generation:
             return None
         found: list[Note] = []
@@ -137,7 +142,7 @@ class Board:
 
 
 class Page:
-    """All that one process tells the others of its machine."""
+    """The shared memory that one process publishes to the other processes of its machine."""
 
     def __init__(self, memory: memoryview) -> None:
         self._words: Any = memory[:_HEAD_BYTES].cast("q")
@@ -146,7 +151,7 @@ class Page:
         self.boards = [Board(memory[start : start + size]) for start in starts]
 
     def take_over(self, node: NodeId, generation: int) -> None:
-        """Withdraw all that a former process has posted. A process does this before it touches its replicas."""
+        """Invalidate everything that a previous process published. Must be called before touching any replica."""
         self.post_lease(0)
         for board in self.boards:
             board.begin(generation)
@@ -159,7 +164,7 @@ class Page:
 
     @property
     def asked_ns(self) -> int:
-        """When the process has last asked for a snapshot."""
+        """When the process last requested a snapshot timestamp."""
         asked_ns: int = self._words[_ASKED_NS]
         return asked_ns
 
@@ -168,14 +173,14 @@ class Page:
         self._words[_ASKED_NS] = now_ns
 
     def post_lease(self, until_us: int) -> None:
-        """Say until when this process is the controller."""
+        """Publish when this process's lease as the controller expires."""
         self._words[_LEASE_US] = until_us
 
     def post_timestamp(self, last: int) -> None:
-        """Say which timestamp the controller has given last."""
+        """Publish the last timestamp that the controller allocated."""
         self._words[_LAST] = last
 
     def last_timestamp(self, now_us: int) -> int:
-        """Return the last timestamp that was given, or 0 unless the process is the controller under its lease."""
+        """Return the last allocated timestamp, or 0 if the process does not hold the controller's lease."""
         last: int = self._words[_LAST] if now_us < self._words[_LEASE_US] else 0
         return last

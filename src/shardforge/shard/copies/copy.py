@@ -1,4 +1,8 @@
-"""A follower can be read at a timestamp once it has applied the read index that the leader has named for it."""
+"""Defines the base class of local copies, and the reader for a follower in this process.
+
+A follower can serve reads at a timestamp once it has applied the read index that the leader returned for that
+timestamp. Keys with pending commits must still be read from the leader (rule R10).
+"""
 
 from __future__ import annotations
 
@@ -16,29 +20,32 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import Entry, NewestCache
 
 OFFERS_MAX: Final = 4
-"""A follower under load never has the newest read index, so it keeps some older ones."""
+"""The number of unapplied read indexes to keep.
+
+Under load a follower never reaches the newest, so it needs older ones.
+"""
 HIDING_NS: Final = 100_000_000
-"""A read index with pending commits is fetched again after readers have had to do without the copy for this long."""
+"""A read index is fetched again once its pending commits have kept readers from using the copy for this long."""
 
 
 class Copy(VersionReader):
-    """A replica on this machine, for as long as its shard has one tenure."""
+    """A reader for a replica on this machine. It is valid for one tenure of the shard."""
 
     def __init__(self, owner: NodeId, readable: Readable, cache: NewestCache, gaps: Gaps) -> None:
         super().__init__(readable, cache, gaps)
         self.owner = owner
         """The node that has the replica."""
         self.reads = 0
-        """How often the copy was read."""
+        """The number of reads served."""
         self.reached: ReadIndex | None = None
         """The newest read index that the replica is known to have applied."""
         self._proven = 0
         """The replica has every commit up to this timestamp, except for those of `_pending`."""
         self._pending = PendingKeys((), {})
         self._missed_since_ns = 0
-        """When a reader first had to do without the copy under the present read index, or 0."""
+        """When a reader first could not use the copy under the current read index, or 0."""
         self._offers: list[ReadIndex] = []
-        """Later read indexes, the oldest first."""
+        """Later read indexes that the replica is not yet known to have applied, oldest first."""
 
     @property
     @abstractmethod
@@ -47,7 +54,7 @@ class Copy(VersionReader):
 
     @property
     def needs_read_index(self) -> bool:
-        """Whether a message has to say when the copy can be read."""
+        """Whether the copy needs a read index from the leader before it can be read."""
         return True
 
     @abstractmethod
@@ -59,7 +66,7 @@ class Copy(VersionReader):
         """Return the timestamp below which versions may be missing."""
 
     def reads_at(self, timestamp: int) -> bool:
-        """Whether the copy has every commit up to an allocated timestamp, on each key that it `knows`."""
+        """Whether the copy has every commit up to an allocated timestamp, for each key that `knows` accepts."""
         if timestamp > self._proven or self._offers:
             self._prove()
         if timestamp > self._proven or timestamp < self._collected() or not self.is_usable:
@@ -68,7 +75,7 @@ class Copy(VersionReader):
         return True
 
     def _prove(self) -> None:
-        """Take the newest read index that the replica has applied."""
+        """Advance to the newest read index that the replica has applied."""
         offers, applied = self._offers, self._applied()
         count = len(offers)
         while count and offers[count - 1].index > applied:
@@ -80,7 +87,10 @@ class Copy(VersionReader):
             del offers[:count]
 
     def note_miss(self, now_ns: int) -> None:
-        """Forget a read index whose commits have long hidden keys. They may have ended, though the timestamp stays."""
+        """Record a read that could not use the copy, and drop a read index whose pending commits block reads for long.
+
+        Those commits may have ended. Ending a commit allocates no timestamp, so nothing else would refresh the index.
+        """
         if self._pending.is_empty or not self.needs_read_index:
             return
         self._missed_since_ns = self._missed_since_ns or now_ns
@@ -88,11 +98,12 @@ class Copy(VersionReader):
             self._proven, self.reached, self._missed_since_ns = 0, None, 0
 
     def offer(self, index: ReadIndex, hear: Callable[[int], None]) -> None:
-        """Note a read index, if it tells more than the last one. While nobody commits, the timestamp stays.
+        """Record a read index if it has a later timestamp than the last one, or the same with fewer pending commits.
 
-        `hear` is that of the process's oracle.
+        The timestamp does not advance while nothing commits. `hear` is the `hear` method of this process's oracle.
         """
-        hear(index.timestamp)  # a query without a snapshot scans just above the last one heard, and must fail here
+        # A query without a snapshot scans just above the last timestamp seen, and this copy must refuse that scan.
+        hear(index.timestamp)
         offers = self._offers
         last = offers[-1] if offers else self.reached
         if last is None or (index.timestamp, len(last.running)) > (last.timestamp, len(index.running)):
@@ -108,14 +119,17 @@ class Copy(VersionReader):
         return None
 
     def lacks_proof(self, timestamp: int) -> bool:
-        """Whether a read index, or the wait for one, would let the copy be read at a timestamp."""
+        """Whether the copy could serve `timestamp` only after fetching a read index or waiting to apply one."""
         if timestamp <= self._proven or not self.needs_read_index:
             return False
         self._prove()
         return timestamp > self._proven and self.is_usable
 
     def try_newest(self, key: bytes) -> Entry | None:
-        """Return the newest committed version of a key, if that is known without a timestamp. A follower never does."""
+        """Return a key's newest committed version if it is known without a timestamp.
+
+        A follower always returns None.
+        """
         return None
 
     @property

@@ -1,11 +1,13 @@
-"""A *mirror* is another process's replica, read through that replica's files and its board.
+"""Implements *mirrors*: readers for a replica that another process on this machine owns.
 
-Catching up with the files costs as much as a call, and far more where they are many. So the notes bring the new
-versions, reads lay these over the engine's, and the engine catches up by the clock. The note of a large batch has only
-keys. In those the mirror is *behind*, and catches up when somebody reads one of them.
+A mirror opens the replica's files read-only, and follows the notes that the owner publishes in shared memory
+(`boards`). Catching up with the files costs as much as a call, and far more if there are many files. So the notes carry
+the new versions, reads overlay them on the engine, and the engine catches up periodically. The note for a large batch
+carries only keys. The mirror is *behind* on those keys, and catches up when one of them is read.
 
-Invariant: the owner posts a batch before it writes it, and the mirror reads the notes after each catch-up. So
-the mirror knows every key in which its engine has changed, or has yet to. Its cache and gaps describe its engine.
+Invariant: the owner publishes a batch before writing it, and the mirror reads the notes after each catch-up. So the
+mirror knows every key that has changed in its engine or is about to. Its row cache and its cache of deleted spans
+(`gaps`) reflect the engine only.
 """
 
 from __future__ import annotations
@@ -31,16 +33,16 @@ from shardforge.storage.newest_cache import Entry, NewestCache
 from shardforge.storage.recent_versions import Commits, RecentVersions
 
 CATCH_UPS_MAX: Final = 3
-"""Each catch-up is repeated if the owner has flushed or compacted meanwhile."""
+"""The maximum number of attempts. A catch-up is retried if the owner flushed or compacted concurrently."""
 BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 8_000, small=8)
-"""Beyond this many keys and recent versions, the mirror counts as behind in all keys."""
+"""With more tracked keys and recent versions than this, the mirror is considered behind on all keys."""
 LOOKED_MIN: Final = limits.declare(__name__, "LOOKED_MIN", 200, small=6)
 LOOKED_A_FILE: Final = 4
-"""A catch-up takes as long as scans do for `LOOKED_MIN` recent keys, and for this many more for each file."""
+"""A catch-up costs as much as scanning `LOOKED_MIN` recent keys, plus this many for each file."""
 BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=50_000)
-"""Catching up with more would keep the event loop, so the mirror is given up."""
+"""Catching up with more data would block the event loop, so the mirror is abandoned instead."""
 DUE_BYTES: Final = BEHIND_BYTES_MAX // 16
-"""A mirror that is this far behind catches up before a statement has to."""
+"""A mirror that is this far behind catches up in the background, before a statement needs it to."""
 
 
 class Mirror(Copy):
@@ -52,9 +54,9 @@ class Mirror(Copy):
         self.cache = cache
         self.generation: int = lent.generation
         self.keys_noted = 0
-        """The number of versions that the owner has written. The mirror pays for each of them.
+        """The number of versions that the owner has written, as a measure of the mirror's maintenance cost.
 
-        The steps of a large commit do not count. They come to an end, and meanwhile the leader has no time for calls.
+        Steps of a large commit are excluded: that load is temporary, and the leader is too busy for calls meanwhile.
         """
         self._recent = self.recent = RecentVersions()
         self._looked_max = LOOKED_MIN
@@ -62,12 +64,12 @@ class Mirror(Copy):
         self._board = board
         self._position: int = lent.position
         self._noted: int = lent.applied
-        """The last entry that the notes have told of."""
+        """The last entry reported by the notes."""
         self._behind: dict[bytes, int] = {}
-        """The keys with a version that neither the engine nor `recent` may have, each with the entry that brings it."""
+        """Keys whose newest version may be missing from both the engine and `recent`, with the entry that writes it."""
         self._behind_in_order: list[bytes] = []
         self._all_behind: int = lent.applied
-        """Until the engine has this entry, it may lack a version of any key. It is 0 afterwards."""
+        """Until the engine has this entry, any key may be out of date. Reset to 0 afterwards."""
         self._collected_until = 0
         self._is_lost = False
 
@@ -77,14 +79,14 @@ class Mirror(Copy):
 
     @property
     def is_due(self) -> bool:
-        """Whether it should catch up though nobody needs that yet."""
+        """Whether the mirror should catch up even though no reader needs it to yet."""
         return self._behind_bytes > DUE_BYTES or 2 * self._noted_keys() > BEHIND_KEYS_MAX
 
     def _noted_keys(self) -> int:
         return len(self._behind) + self._recent.count
 
     def give_up(self) -> None:
-        """Let nobody read the mirror any more."""
+        """Mark the mirror as permanently unusable."""
         self._is_lost = True
 
     def _applied(self) -> int:
@@ -97,7 +99,7 @@ class Mirror(Copy):
     # ---- notes -----------------------------------------------------------------------------------
 
     def read_notes(self) -> None:
-        """Take what the owner has posted since the last call. If some of that is gone, the mirror is given up."""
+        """Process the notes published since the last call. If any were overwritten, abandon the mirror."""
         board = self._board
         end = board.end
         if self._is_lost or (end == self._position and board.generation == self.generation):
@@ -109,7 +111,7 @@ class Mirror(Copy):
         self._position = end
         try:
             self._take(notes)
-        except BaseException:  # a note is lost
+        except BaseException:  # a note was not processed, so the mirror's state is incomplete
             self.give_up()
             raise
 
@@ -129,10 +131,10 @@ class Mirror(Copy):
     def _note_pending(
         self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None
     ) -> None:
-        """An owner that has begun to lead tells of its commits. This mirror still goes by its read indexes."""
+        """Ignored. An owner that has become leader publishes its commits, but this mirror still uses read indexes."""
 
     def _note_removed(self, txn: int) -> None:
-        """As `_note_pending`."""
+        """Ignored, like `_note_pending`."""
 
     def _note_versions(self, index: int, size: int, commits: Commits) -> None:
         count = sum([len(commit[1]) for commit in commits])
@@ -147,7 +149,7 @@ class Mirror(Copy):
                 self._behind[key] = index
 
     def _has_room_for(self, index: int, size: int, count: int) -> bool:
-        """Count a batch of `count` versions. If they are too many to remember, the mirror is behind in all keys."""
+        """Account for a batch of `count` versions. If they are too many to track, fall behind on all keys."""
         self._noted = index
         self._behind_bytes += size
         if count > BEHIND_KEYS_MAX or not self._pending.has_large:
@@ -187,11 +189,11 @@ class Mirror(Copy):
         return not has_key_in(self._recent.keys, start, end) or self._reaches(self._noted, timestamp)
 
     def _reaches(self, index: int, timestamp: int) -> bool:
-        """Catch up, and return whether the engine has an entry, and still has the versions of a timestamp."""
+        """Catch up, and return whether the engine has entry `index` and still retains the versions for `timestamp`."""
         return self.catch_up() >= index and timestamp >= self._collected_until
 
     def catch_up(self) -> int:
-        """Bring the engine up to the owner's, and return the last entry that it has. 0 means that it is given up."""
+        """Catch up with the owner's engine. Return the last applied entry, or 0 if the mirror was abandoned."""
         self.read_notes()
         applied = self._follow_files() if self.is_usable else 0
         self.read_notes()
@@ -204,7 +206,7 @@ class Mirror(Copy):
         changed = self._behind_in_order + self._recent.keys
         self.cache.forget(changed)
         self.gaps.wrote([(key, b"") for key in changed])
-        # The owner may be amid its last batch.
+        # The owner may still be writing its last batch, so keep whatever is newer than `applied`.
         self._recent.drop(applied)
         self._behind = {key: index for key, index in self._behind.items() if index > applied}
         self._behind_in_order = sorted(self._behind)
@@ -214,7 +216,7 @@ class Mirror(Copy):
         return applied
 
     def _follow_files(self) -> int:
-        """Let the engine catch up, and return its last entry. Return 0 if its state may be none that the owner had."""
+        """Catch the engine up and return its last entry, or 0 if its state may match none that the owner ever had."""
         try:
             for _ in range(CATCH_UPS_MAX):
                 written = self._board.written
@@ -228,7 +230,7 @@ class Mirror(Copy):
 
 
 class LeaderMirror(Mirror):
-    """A leader in another process. Its board has its lease and its pending commits, so it is read without a message."""
+    """A mirror of a leader. Its board publishes its lease and pending commits, so reads need no message."""
 
     def __init__(
         self,
@@ -259,17 +261,17 @@ class LeaderMirror(Mirror):
         self._pending.remove(txn)
 
     def pending_below(self, timestamp: int) -> list[int]:
-        """Return the transactions of the small commits that hide keys at a timestamp, as of the last notes read."""
+        """Return the small pending commits that block reads at `timestamp`, as of the last notes read."""
         return self._pending.below(timestamp)
 
     def has_pending(self, txns: Sequence[int]) -> bool:
-        """Read the notes, and return whether they have yet to tell the end of one of these commits."""
+        """Read the notes, and return whether any of these commits is still pending."""
         self.read_notes()
         return self.is_usable and self._pending.has_any(txns)
 
     def knows(self, key: bytes, timestamp: int) -> bool:
         if not self._pending.is_empty:
-            self.read_notes()  # a commit may have ended since
+            self.read_notes()  # a commit may have ended since the notes were last read
         return self.is_usable and super().knows(key, timestamp)
 
     def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
@@ -278,15 +280,15 @@ class LeaderMirror(Mirror):
         return self.is_usable and super().knows_span(start, end, timestamp)
 
     def _prove(self) -> None:
-        """A commit was prewritten before its timestamp was allocated (rule R1). So the timestamp comes first here."""
+        """Take the timestamp before the notes: commits are prewritten before their timestamps exist (rule R1)."""
         allocated = self._last_heard()
         if allocated > self._proven and self._is_up_to_date():
             self._proven = allocated
 
     def _is_up_to_date(self) -> bool:
-        """Read the notes, and return whether they tell of every commit that was prewritten before this call."""
+        """Read the notes, and return whether they cover every commit that was prewritten before this call."""
         leased = self._clock.monotonic_ns() // 1000 < self._board.lease_until_us
-        self.read_notes()  # afterwards, because it checks that the lease was of this generation
+        self.read_notes()  # must come second, because it verifies that the lease belonged to this generation
         return leased and self.is_usable
 
     def try_newest(self, key: bytes) -> Entry | None:

@@ -1,4 +1,10 @@
-"""The keys of a leader's pending commits, as another process knows them. Only the leader reads them. PURE."""
+"""Tracks the keys of a leader's pending commits in another process. Reads of these keys must go to the leader.
+
+A commit's *floor* is a lower bound on its timestamp. A large commit reports a *footprint*, a few spans that cover its
+keys, instead of the keys themselves.
+
+PURE.
+"""
 
 from __future__ import annotations
 
@@ -13,21 +19,21 @@ from shardforge.shard.locks.footprint import overlaps
 from shardforge.shard.locks.pending import Pending, PendingCommit
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 1_000, small=2)
-"""A commit with more keys does not list them."""
+"""A commit with more keys than this reports only its footprint."""
 CROWDED_KEYS: Final = limits.declare(__name__, "CROWDED_KEYS", 2_000, small=4)
 CROWDED_KEYS_MAX: Final = max(1, KEYS_MAX // 10)
-"""The limit while a shard has more than `CROWDED_KEYS` pending keys, because every reader pays for all the lists."""
+"""Replaces `KEYS_MAX` while a shard has over `CROWDED_KEYS` pending keys, because every reader processes all lists."""
 
 
 def listed_keys(commit: PendingCommit, pending: Pending) -> list[bytes] | None:
-    """Return the keys of a pending commit, or None if other processes are told only its footprint."""
+    """Return the keys of a pending commit, or None if other processes should get only its footprint."""
     count = len(commit.keys)
     is_large = count > CROWDED_KEYS_MAX and (count > KEYS_MAX or len(pending.by_key) > CROWDED_KEYS)
     return None if is_large or commit.spans is not None else commit.sorted_keys()
 
 
 def running(commits: Iterable[PendingCommit], pending: Pending) -> tuple[list[Running], Footprints]:
-    """What other processes are told of some pending commits. Nobody else runs meanwhile."""
+    """Describe pending commits for other processes. Does not yield."""
     found: list[Running] = []
     footprints: Footprints = {}
     for commit in commits:
@@ -43,11 +49,11 @@ class PendingKeys:
 
     def __init__(self, commits: Iterable[Running], footprints: Footprints) -> None:
         self._listed: dict[int, tuple[int, Sequence[bytes]]] = {}
-        """The floor and the sorted keys of each commit."""
+        """The floor and the sorted keys of each commit that lists its keys."""
         self._large: dict[int, tuple[int, Sequence[bytes] | None]] = {}
-        """The floor and the footprint of each other commit. None stands for all keys."""
+        """The floor and the footprint of each other commit. None means all keys."""
         self._counts: dict[bytes, int] = {}
-        """How many commits have each key. One that is committed may lie below another."""
+        """The number of commits on each key. A committed but unresolved one may share a key with a later one."""
         for txn, floor, keys in commits:
             self.add(txn, floor, keys, footprints.get(txn))
 
@@ -62,7 +68,7 @@ class PendingKeys:
         return len(self._large) > 0
 
     def add(self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None) -> None:
-        """Note a pending commit, in place of what was known of it."""
+        """Add a pending commit, replacing any earlier information about it."""
         self.remove(txn)
         if keys is None:
             self._large[txn] = floor, footprint
@@ -93,11 +99,11 @@ class PendingKeys:
         return any(txn in self._listed for txn in txns)
 
     def hides(self, key: bytes, timestamp: int) -> bool:
-        """Whether a commit on a key may be missing for a reader at a timestamp."""
+        """Whether a reader at `timestamp` might miss a pending commit on `key`."""
         return key in self._counts or (self.has_large and self._in_footprint(key, key + b"\x00", timestamp))
 
     def hides_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
-        """As `hides`, for any key of a span."""
+        """Like `hides`, for any key in a span."""
         for floor, keys in self._listed.values():
             if floor < timestamp and has_key_in(keys, start, end):
                 return True
@@ -111,6 +117,6 @@ class PendingKeys:
 
 
 def has_key_in(keys: Sequence[bytes], start: bytes, end: bytes) -> bool:
-    """Whether one of some sorted keys lies in a span."""
+    """Whether any of the sorted `keys` is in [start, end)."""
     at = bisect_left(keys, start)
     return at < len(keys) and keys[at] < end

@@ -1,8 +1,8 @@
-"""This package manages the files of replicas, and the room that they take.
+"""Manages the files of replicas and their disk space.
 
-files       opens a replica's engine and log, installs a snapshot, and makes the files of a split's child
-bootstrap   finds the shards of a data directory, and makes the first ones
-split       decides what each half of a split holds
-space       how full the node's disk is
-full_disk   reserves room for a replica's writes, and refuses those that find none
+files       opens a replica's engine and log, installs snapshots, and creates the files of a split's child
+bootstrap   discovers the shards in a data directory, and creates the initial ones
+split       determines what each half of a split contains
+space       tracks how full the node's disk is
+full_disk   reserves space for a replica's writes, and rejects writes that do not fit
 """

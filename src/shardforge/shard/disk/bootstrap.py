@@ -1,7 +1,7 @@
-"""Finds the shards of a data directory, and makes the initial ones at the first start.
+"""Discovers the shards in a data directory, and creates the initial shards on the first start.
 
-The meta shard is made last: a directory without it was never served from, so what a crash left of the others is made
-again. From then on the folders are the truth, and `initial_shard_count` is history.
+The meta shard is created last. A directory without it has never served requests, so any other shards that a crash left
+behind can be recreated. After that, the shard folders are authoritative and `initial_shard_count` is ignored.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from shardforge.storage.rocksdb.engine_folders import DATA
 from shardforge.storage.wal.recovery import recover
 
 type Lost = dict[ShardId, DamageError]
-"""Shards that are here and cannot be opened, and why."""
+"""Shards that exist on this node but cannot be opened, with the error for each."""
 
 
 def joined_shards(directory: DataDirectory) -> tuple[list[ShardDescriptor], Lost]:
-    """The shards of a node that joined its cluster: those that it was given so far. Blocks."""
+    """Return the shards that have been assigned to a node that joined an existing cluster. This blocks."""
     found: list[ShardDescriptor] = []
     lost: Lost = {}
     for shard in directory.shard_ids():
@@ -41,20 +41,20 @@ def joined_shards(directory: DataDirectory) -> tuple[list[ShardDescriptor], Lost
 
 
 def add_shards(directory: DataDirectory, shards: Sequence[ShardDescriptor]) -> None:
-    """Make the empty folders of replicas that their groups will fill. This blocks."""
+    """Create empty folders for new replicas, which their Raft groups will populate. This blocks."""
     for descriptor in shards:
         assert not descriptor.voters, "a newcomer learns its group from it"
         if directory.files.exists(directory.shard(descriptor.id).path):
-            directory.remove_shard(descriptor.id)  # an attempt ended after this step: the disk had failed
+            directory.remove_shard(descriptor.id)  # left over from an attempt that a disk failure interrupted
         directory.create_shard(metadata_of(descriptor))
 
 
 def open_shards(
     directory: DataDirectory, initial_count: int, voters: Sequence[NodeId]
 ) -> tuple[list[ShardDescriptor], Lost]:
-    """The shards of a node that founded its cluster, made now if there are none. Blocks.
+    """Return the shards of the node that founded the cluster, creating them if there are none. This blocks.
 
-    Raises: StorageError XX001 if some are missing or damaged, which no other node can bring.
+    Raises: StorageError XX001 if shards are missing or corrupt and no other node can supply them.
     """
     found = directory.shard_ids()
     if META_SHARD not in found:
@@ -110,7 +110,7 @@ def _check_complete(directory: DataDirectory, shards: Sequence[ShardDescriptor])
     for shard in sorted(shards, key=lambda shard: shard.span):
         if shard.span.start > at:
             break
-        at = max(at, shard.span.end)  # a parent may not have noted yet that it was split
+        at = max(at, shard.span.end)  # spans may overlap: a parent may not have recorded its split yet
     if at != KEY_SPACE_END:
         raise StorageError(
             f'"{directory.shards}" is incomplete: no shard holds the keys from "{at.hex()}" on',

@@ -1,11 +1,11 @@
-"""Where a replica's engine and log come from, how a snapshot takes the engine's place, and how a split makes another.
+"""Manages a replica's storage: opens its engine and log, installs snapshots, and forks the child of a split.
 
-On disk a snapshot is staged in a folder of its own and becomes the shard's in three steps, of which the first decides:
+On disk, a snapshot is staged in its own folder and installed in three steps. The first step is the commit point:
 
-    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log restarts behind it
+    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log restarts after its last entry
 
-A crash after the first is finished by the next `open`; one before it leaves nothing. Readers of the old engine go on
-with the files that they have open.
+After a crash past the first step, the next `open` completes the installation. A crash before it has no effect. Readers
+of the old engine continue with the files that they have open.
 """
 
 from __future__ import annotations
@@ -42,128 +42,128 @@ from shardforge.storage.wal.log import RaftLog
 from shardforge.storage.wal.recovery import has_segments
 
 KEPT = "read-only"
-"""The name of the file that marks a damaged shard without another copy."""
+"""The name of the file that marks a corrupt shard with no other replica as read-only."""
 QUARANTINE = "quarantine"
-"""The name of the file that says why a replica's rows may be wrong. Lost commits in `KEPT` count as such a reason."""
+"""The name of the file that records why a replica's rows may be wrong. Lost commits listed in `KEPT` also count."""
 
 
 class ReadOnly(msgspec.Struct, frozen=True):
-    """Why a damaged shard, of which there is no other copy, is only read."""
+    """Records why a corrupt shard with no other replica is read-only."""
 
     reason: str = "its files are damaged"
     commits: str = ""
-    """The commits that its log has lost."""
+    """A description of the commits that were lost from its log."""
     writes: Sequence[KeyValue] = ()
-    """Some of the writes of those commits, as far as they could be read."""
+    """Some writes of those commits, to the extent that they were readable."""
     is_accepted: bool = False
-    """Whether an operator has accepted what the damage has cost."""
+    """Whether an operator has accepted the data loss."""
 
 
 class ShardFiles(ABC):
-    """One replica's storage. Every method blocks. The defaults are for storage without files, which needs no repair."""
+    """One replica's storage. Methods block. The defaults are for in-memory storage, which needs no repair."""
 
     kind: str
-    """The kind of files that it exports and receives."""
+    """The file format that this storage exports and receives."""
     damage: DamageError | None = None
-    """The damage that was found outside the engine and the log."""
+    """Corruption that was found outside the engine and the log."""
     quarantine = ""
-    """Why the replica's rows may be wrong without an error, or empty. It is known once the files are open."""
+    """Why the replica may silently return wrong rows, or empty. Valid once the files are open."""
     has_unstored_quarantine = False
-    """Whether `store_quarantine` is due."""
+    """Whether `store_quarantine` still needs to be called."""
 
     @property
     def alone(self) -> bool:
-        """Whether no other node belongs to the cluster, so that `open_salvaged` may repair what is damaged."""
+        """Whether this is the cluster's only node, in which case `open_salvaged` may repair corruption."""
         return False
 
     @property
     def kept(self) -> ReadOnly | None:
-        """Why the shard is read-only, as this process or an earlier one has passed it to `keep_files`."""
+        """Why the shard is read-only, as passed to `keep_files` by this process or an earlier one."""
         return None
 
     @abstractmethod
     def open(self) -> tuple[Engine, ShardLog]:
-        """Open the engine and the log as they were left. Raises DamageError."""
+        """Open the existing engine and log. Raises DamageError."""
 
     def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """Salvage the only copy of a damaged shard (`repair.salvage`). Raises DamageError if nothing is left."""
+        """Salvage the only replica of a corrupt shard (`repair.salvage`). Raises DamageError if nothing is left."""
         return self.open()
 
     @abstractmethod
     def renew(self, engine: Engine) -> Engine:
-        """Open a new engine over the files of one that has stopped taking writes. It has the state of the last flush.
+        """Open a new engine over the files of one that no longer accepts writes. It has the state of the last flush.
 
-        If the files are damaged, the new engine counts as damaged too, and rewrites none of them.
+        If the files are corrupt, the new engine is marked as corrupt too, and does not rewrite them.
         """
 
     @abstractmethod
     def stage(self) -> Engine:
-        """Make an empty engine beside the present one. It ends by `install`, `replace` or `drop`."""
+        """Create an empty staging engine. The caller must pass it to `install`, `replace` or `drop`."""
 
     @abstractmethod
     def export(self, engine: Engine) -> Export:
-        """Make files of the engine's present state, for another node. Raises StorageError, OSError."""
+        """Export the engine's current state as files for another node. Raises StorageError, OSError."""
 
     @abstractmethod
     def receive(self) -> Import:
-        """Return what makes a staged engine of another node's files. This method does not block."""
+        """Return an importer that builds a staged engine from another node's files. This method does not block."""
 
     def drop(self, staged: Engine) -> None:
-        """Remove a staged engine that is not installed."""
+        """Discard a staged engine that was not installed."""
         staged.close()
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
-        """Put a staged engine in the place of a damaged one with the same state. The log stays as it is."""
+        """Replace a corrupt engine with a staged one that has the same state. The log is unchanged."""
         staged.flush()
 
     def tell(self, repaired: str) -> None:  # noqa: B027
-        """Report to the operator some damage that was repaired without loss."""
+        """Notify the operator of corruption that was repaired without data loss."""
 
     @abstractmethod
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Put a staged engine in the old one's place, durably, and let the log continue from its state.
+        """Durably replace the old engine with a staged one, and make the log continue from the new state.
 
-        Return the engine that is in use from now on. The old one is closed.
+        Return the engine to use from now on. The old one is closed.
         """
 
     def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
-        """Keep future engines from rewriting files, because some are damaged and there is no other copy."""
+        """Prevent future engines from rewriting files, because some are corrupt and there is no other replica."""
 
     def put_in_quarantine(self, reason: str) -> None:
-        """Set `quarantine` for this process. This method does not block."""
+        """Set `quarantine` in memory. This method does not block."""
         self.quarantine, self.has_unstored_quarantine = reason, True
 
     def store_quarantine(self) -> None:
-        """Make the quarantine durable, if that is due. Raises OSError."""
+        """Persist the quarantine if it is not durable yet. Raises OSError."""
         self.has_unstored_quarantine = False
 
     def accept_loss(self) -> None:
-        """End the quarantine for later starts. Only damaged data files keep the shard read-only. Raises OSError."""
+        """Durably lift the quarantine. The shard stays read-only only if data files are corrupt. Raises OSError."""
         self.has_unstored_quarantine = False
 
     def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
-        """Make sure that a second copy of the engine exists, as of entry `since` or a later one. Raises OSError."""
+        """Ensure that a backup copy of the engine exists, as of entry `since` or later. Raises OSError."""
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:  # noqa: B027
-        """Write down the shard's span, epoch and replicas, for operators and for the next start."""
+        """Persist the shard's span, epoch and replicas, for operators and for the next start."""
 
     @abstractmethod
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
-        """Make the child of a split from the parent's engine, durably. Return None if it exists already."""
+        """Durably create the child of a split from the parent's engine. Return None if it already exists."""
 
     def give_back(self, engine: Engine, log: ShardLog) -> None:
-        """Close a split's child that no replica has taken, so that the repeated split finds it."""
+        """Close a split's child that no replica has taken over, so that a retry of the split can use it."""
         engine.close()
         log.close()
         self._was_opened = False
 
     def checks(self) -> Iterator[Check]:
-        """Return checks that together read the files that belong to neither the engine nor the log."""
+        """Return integrity checks that cover the files outside the engine and the log."""
         return iter(())
 
 
 class MemoryFiles(ShardFiles):
-    """A replica that lives and dies with the process."""
+    """In-memory storage for a replica, which is lost when the process exits."""
 
     kind = MEMORY
 
@@ -175,10 +175,10 @@ class MemoryFiles(ShardFiles):
         self._shelf = {} if shelf is None else shelf
 
     def open(self) -> tuple[Engine, ShardLog]:
-        """The engine and the log, as they were left."""
+        """Return the existing engine and log."""
         if self.engine.closed:
-            self.engine = self.engine.crash(self.engine.unflushed_count)  # closed in order: nothing is lost
-            self.log = self.log.crash()  # what was not synced may be, or not
+            self.engine = self.engine.crash(self.engine.unflushed_count)  # clean shutdown: no writes are lost
+            self.log = self.log.crash()  # unsynced entries may or may not survive
         return self.engine, self.log
 
     def renew(self, engine: Engine) -> Engine:
@@ -189,19 +189,19 @@ class MemoryFiles(ShardFiles):
         return renewed
 
     def stage(self) -> Engine:
-        """An empty engine."""
+        """Create an empty engine."""
         return MemoryEngine()
 
     def export(self, engine: Engine) -> Export:
-        """The engine's pairs as one file."""
+        """Export the engine's key-value pairs as a single file."""
         return MemoryExport(engine)
 
     def receive(self) -> Import:
-        """A place for such a file."""
+        """Return an importer for a file created by `export`."""
         return MemoryImport()
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Put the staged engine in the old one's place."""
+        """Replace the old engine with the staged one."""
         assert isinstance(staged, MemoryEngine)
         staged.flush()
         _restart_log(log, staged)
@@ -210,7 +210,7 @@ class MemoryFiles(ShardFiles):
         return staged
 
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
-        """Make the child of a division, unless the shelf has it."""
+        """Create the child of a split, unless it is already registered in the node's `Shelf`."""
         child = division.child
         if child.id in self._shelf:
             return None
@@ -225,11 +225,11 @@ class MemoryFiles(ShardFiles):
 
 
 type Shelf = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
-"""The shards of one node with replicas in memory, as they were made."""
+"""The registry of a node's in-memory shards, each with its descriptor at the time of creation."""
 
 
 class DiskFiles(ShardFiles):
-    """A replica in its folder of the data directory."""
+    """Storage for a replica in its folder of the data directory."""
 
     def __init__(self, directory: DataDirectory, shard: int, engines: Engines) -> None:
         self.kind = engines.kind
@@ -240,15 +240,15 @@ class DiskFiles(ShardFiles):
         self._files = directory.files
         self._note = self._folder.path / KEPT
         self._noting = threading.Lock()
-        """Keeps a late write of the quarantine from undoing the acceptance of its loss."""
+        """Prevents a delayed `store_quarantine` from undoing `accept_loss`."""
         self._chosen: Engine | None = None
-        """The staged engine that metadata.toml has named last. Its folder must not be removed."""
+        """The staged engine most recently recorded in metadata.toml. Its folder must not be removed."""
         self._child: DiskFiles | None = None
         """The files of the last split's child."""
         self._was_opened = False
 
     def open(self) -> tuple[Engine, ShardLog]:
-        """Engine and log as they were left, after finishing the installation of a snapshot."""
+        """Open the existing engine and log, first completing any interrupted snapshot installation."""
         self._read_quarantine()
         path, installing = self._directory.engine_folder(self._shard)
         if not has_segments(self._files, self._folder.wal):
@@ -271,25 +271,26 @@ class DiskFiles(ShardFiles):
         return engine, log
 
     def _check_data_left(self, path: Path) -> None:
-        """Raise DamageError if a member without a log has no data either. A new log would hide that for ever."""
+        """Raise DamageError if a member has lost both its log and its data. Creating a new log would hide the loss."""
         make_durable_folder(self._files, self._folder.wal)
         with closing(self._engine(path)) as engine:
             if not applied_of(engine).index and self._directory.read_metadata(self._shard).replicas:
                 raise DamageError(f'the log and the data files in "{self._folder.path}" are gone')
 
     def _check_flushed(self, engine: Engine) -> None:
-        """Close an engine that is empty although the log alone cannot fill it, and raise DamageError."""
+        """Close the engine and raise DamageError if it is empty and cannot be rebuilt from the log alone."""
         try:
             if not applied_of(engine).index:
                 recorded = self._directory.read_metadata(self._shard)
-                if recorded.epoch > 1 and recorded.replicas:  # the rows of a split or merge were never in the log
+                # Rows inherited through a split or merge cannot be replayed from the log.
+                if recorded.epoch > 1 and recorded.replicas:
                     raise DamageError(f'the files of "{self._folder.path / DATA}" are gone')
         except BaseException:
             engine.close()
             raise
 
     def renew(self, engine: Engine) -> Engine:
-        """Open another engine in the same folder. The first one is only read from now on."""
+        """Open another engine in the same folder. The old engine becomes read-only."""
         self._engines.retire(engine)
         damaged = engine.damage is not None or self.kept is not None
         renewed = self._engines.open(self._engines.folder_of(engine), damaged=damaged, roomy=not damaged)
@@ -297,15 +298,15 @@ class DiskFiles(ShardFiles):
         return renewed
 
     def stage(self) -> Engine:
-        """An empty engine in a folder of its own."""
+        """Create an empty engine in a new folder."""
         return self._engine(self._engines.new_folder(self._folder.path))
 
     def export(self, engine: Engine) -> Export:
-        """A checkpoint in a folder of its own, which the next start removes if it is still there."""
+        """Create a checkpoint in a new folder. The next start removes the folder if it still exists."""
         return self._engines.export(engine, self._engines.new_folder(self._folder.path))
 
     def receive(self) -> Import:
-        """A folder of its own for the files."""
+        """Return an importer that writes the files into a new folder."""
         return self._engines.receive(self._engines.new_folder(self._folder.path))
 
     def drop(self, staged: Engine) -> None:
@@ -314,28 +315,28 @@ class DiskFiles(ShardFiles):
             self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
         staged.close()
         if staged is not self._chosen:
-            with suppress(OSError):  # what stays is removed at the next start
+            with suppress(OSError):  # the next start removes any leftovers
                 self._files.remove_folder(self._engines.folder_of(staged))
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
-        """Make the staged engine's folder `data`."""
+        """Move the staged engine's folder to `data`."""
         self._promote(staged, damaged, installing=False)
 
     def tell(self, repaired: str) -> None:
-        """Have the repair shown in the node's log, in `cluster status` and among the events."""
+        """Report the repair in the node's log, in `cluster status` and in the event history."""
         self._directory.repaired.append(f"shard {self._shard}: {repaired}")
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Make the staged engine the shard's."""
+        """Install the staged engine as the shard's engine."""
         self._promote(staged, old, installing=True)
         self._finish_install(log, staged)
         old.close()
         return staged
 
     def _promote(self, staged: Engine, old: Engine, *, installing: bool) -> None:
-        """Put a staged engine's files in the old one's place. If a full disk stops this, it may be called again.
+        """Replace the old engine's files with the staged engine's. Safe to retry after a disk-full error.
 
-        Damaged files are kept for the operator, up to a limit.
+        Corrupt files are preserved for the operator, up to a limit.
         """
         if staged is not self._chosen:
             staged.flush()
@@ -346,27 +347,27 @@ class DiskFiles(ShardFiles):
         self._engines.retire(old)
         try:
             self._move_in(staged)
-        except DamageError as error:  # the old files are gone, so the replica cannot go on with them
+        except DamageError as error:  # the old files are gone, so the replica cannot fall back to them
             raise EngineError(f"could not open the new data of shard {self._shard}: {error.message}") from error
 
     def _move_in(self, engine: Engine) -> None:
-        """Let the engine whose folder metadata.toml names go on in `data`. Nobody reads it yet."""
+        """Reopen the engine that metadata.toml names after moving its folder to `data`. It has no readers yet."""
         engine.close()
         path, _ = self._directory.engine_folder(self._shard)
         engine.exchange(self._engine(path))
 
     def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """Open what is left of a damaged shard, and note what is lost.
+        """Open what is left of a corrupt shard, and record what was lost.
 
-        A node of a larger cluster does not salvage. A crash may have kept it from noting that others have the shard
-        too.
+        A node in a multi-node cluster never salvages, because a crash may have prevented it from recording that the
+        shard has other replicas.
         """
         if self._directory.identity.members != (node,):
             return self.open()
         path, _ = self._directory.engine_folder(self._shard)
         kept = self.kept is not None
         engine, log = open_salvaged(self._directory, path, shard, node, self._engines, wall_us, kept, self._note_loss)
-        if self._engines.folder_of(engine).name != DATA:  # it was rebuilt
+        if self._engines.folder_of(engine).name != DATA:  # the engine was rebuilt in another folder
             self._move_in(engine)
         return engine, log
 
@@ -388,14 +389,14 @@ class DiskFiles(ShardFiles):
                 self.quarantine = f"it lost {kept.commits}"
 
     def store_quarantine(self) -> None:
-        """Write the reason into the shard's folder."""
+        """Write the reason for the quarantine to the shard's folder."""
         with self._noting:
             if self.has_unstored_quarantine:
                 write_whole(self._files, self._folder.path / QUARANTINE, self.quarantine.encode())
                 super().store_quarantine()
 
     def accept_loss(self) -> None:
-        """Remove the notes of the loss."""
+        """Remove the marker files that record the loss."""
         with self._noting:
             kept = self.kept
             if kept is not None and kept.reason == _log_lost(kept.commits):
@@ -423,11 +424,11 @@ class DiskFiles(ShardFiles):
             return ReadOnly(commits="an unknown number of commits, as the note of its damage is unreadable")
 
     def keep_files(self, why: ReadOnly) -> None:
-        """Open engines from now on that rewrite no files."""
+        """Write the read-only marker, so that engines opened from now on do not rewrite files."""
         write_whole(self._files, self._note, msgspec.json.encode(why))
 
     def copy_catalog(self, engine: Engine, since: int) -> None:
-        """Write a copy of the catalog, unless the present one is new enough."""
+        """Write a backup copy of the catalog, unless the existing copy is recent enough."""
         try:
             if index_of(self._files, self._folder.path) >= since:
                 return
@@ -440,12 +441,12 @@ class DiskFiles(ShardFiles):
         self._directory.write_metadata(metadata_of(replace(shard, voters=replicas)))
 
     def checks(self) -> Iterator[Check]:
-        """The checks of metadata.toml, of the directory's owner, and of the catalog's copy."""
+        """Return checks for metadata.toml, the directory's owner, and the catalog's backup copy."""
         yield self._check
         yield self._check_copy
 
     def _check_copy(self, _: int) -> tuple[int, bool]:
-        """Check the catalog's copy, and remove it if it is damaged. The next flush writes a new one."""
+        """Verify the catalog's backup copy, and remove it if it is corrupt. The next flush writes a new one."""
         path = self._folder.path / COPY_NAME
         try:
             return (self._files.status(path).size if index_of(self._files, self._folder.path) else 0), False
@@ -462,17 +463,17 @@ class DiskFiles(ShardFiles):
             raise
 
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
-        """Make the child's folder beside the parent's, from a checkpoint."""
+        """Create the child's folder next to the parent's, from a checkpoint."""
         child = division.child
         if self._files.exists(self._directory.shard(child.id).path):
             if self._child is None or self._child._shard != child.id or self._child._was_opened:
                 return None
-            self._files.sync_folder(self._directory.shards)  # the disk has failed since the child got its name
+            self._files.sync_folder(self._directory.shards)  # an earlier attempt failed after renaming the folder
             return self._child
         draft, data = self._directory.draft_shard(metadata_of(child))
         self._engines.checkpoint(engine, data)
         log = RaftLog.open(draft.wal, self._files)
-        forked = self._engine(data, damaged=True)  # so it begins no compaction, for which `close` would wait
+        forked = self._engine(data, damaged=True)  # disables compactions, which `close` would have to wait for
         try:
             begin(division, forked, log)
             forked.flush()
@@ -485,7 +486,7 @@ class DiskFiles(ShardFiles):
         return self._child
 
     def _finish_install(self, log: ShardLog, engine: Engine) -> None:
-        """Let the log begin behind the engine of a snapshot."""
+        """Restart the log after the last entry of the installed snapshot."""
         _restart_log(log, engine)
         self._directory.use_folder(self._folder.path / DATA)
 
@@ -494,11 +495,11 @@ class DiskFiles(ShardFiles):
 
 
 type Forked = tuple[ShardFiles, Engine, ShardLog]
-"""A child's files, and what they hold, opened."""
+"""The storage of a split's child, with its open engine and log."""
 
 
 def fork(files: ShardFiles, division: Division, engine: Engine) -> Forked | None:
-    """Make and open the child of a split. Return None if it exists already, as in a replay. This blocks."""
+    """Create and open the child of a split. Return None if it already exists, as during replay. This blocks."""
     made = files.fork(division, engine)
     return None if made is None else (made, *made.open())
 
@@ -508,12 +509,12 @@ def _log_lost(commits: str) -> str:
 
 
 def metadata_of(shard: ShardDescriptor) -> ShardMetadata:
-    """The descriptor as metadata.toml keeps it."""
+    """Convert a descriptor to the form stored in metadata.toml."""
     return ShardMetadata(shard.id, shard.span.start, shard.span.end, shard.epoch, tuple(shard.voters))
 
 
 def _restart_log(log: ShardLog, engine: Engine) -> None:
-    """Let the log continue from the engine's state, unless it holds that entry already."""
+    """Reset the log to continue from the engine's applied entry, unless the log already contains that entry."""
     applied = applied_of(engine)
     if not applied.index:
         raise StorageError("the snapshot has no applied index", "XX001")

@@ -1,14 +1,15 @@
-"""A replica's handling of a full disk (docs/internals/storage-and-repair.md).
+"""Handles a full disk for one replica (docs/internals/storage-and-repair.md).
 
-A leader takes room in its log before it makes an entry. What finds none is refused, so it keeps nothing else waiting:
+A leader reserves space in its log before it creates an entry. Commands that do not fit are rejected up front, so that
+they do not block later entries:
 
-    new values              are refused as soon as the disk is full, or the log could not keep its spare room
-    deletes                 may use most of that spare room, and the reserve
-    all other commands      are never refused, as transactions and timestamps rest on them
+    new values              are rejected once the disk is full, or the log could not keep its spare space
+    deletes                 may use most of that spare space, and the node's reserve file
+    all other commands      are never rejected, because transactions and timestamps depend on them
 
-Whatever is in the log has to be written and applied, so that waits for room. Only calls that may be made again wait
-here: those that raise NoSpaceError, or an OSError for want of space, before they have changed anything that cannot be
-done twice.
+An entry that is already in the log must be written and applied, so that work waits for space. Only operations that are
+safe to retry may wait here: they must raise NoSpaceError, or an out-of-space OSError, before making any change that is
+not idempotent.
 """
 
 from __future__ import annotations
@@ -27,77 +28,78 @@ from shardforge.storage.files import NoSpaceError, is_full, no_space
 from shardforge.storage.space import reserve_size
 
 AGAIN_SECONDS = 0.2
-"""How often a full disk is tried again."""
+"""The interval between retries while the disk is full."""
 SPARE_BYTES: Final = 256 << 10
-"""Commands that store values must leave this much room in the log."""
+"""The log space that must remain after a command that stores values."""
 LAST_BYTES: Final = 64 << 10
-"""Deletes must leave this much room in the log."""
+"""The log space that must remain after a delete."""
 RELEASED_BYTES: Final = 256 << 10
-"""This much of the reserve is given back for each attempt."""
+"""The amount of the reserve that is released for each retry."""
 
 
 type Refuses = Callable[[Command], bool]
 
 
 def stores_values(command: Command) -> bool:
-    """Whether a command makes the users' data grow, and its proposer can bear a refusal."""
+    """Whether a command adds user data, and its proposer can handle a rejection."""
     if isinstance(command, WITH_WRITES):
         return any(value is not None and key < META_START for key, value in command.writes)
     return isinstance(command, Piece | Fragment) or (isinstance(command, Absorb) and bool(command.pairs))
 
 
 def writes_rows(command: Command) -> bool:
-    """Whether a command stores or deletes users' data, and its proposer can bear a refusal."""
+    """Whether a command stores or deletes user data, and its proposer can handle a rejection."""
     if isinstance(command, WITH_WRITES):
         return any(key < META_START for key, _ in command.writes)
     return isinstance(command, Piece | Fragment)
 
 
 def lacks_room(error: Exception) -> bool:
-    """Whether a call failed only for want of space."""
+    """Whether an operation failed only because the disk is full."""
     return isinstance(error, NoSpaceError) or (isinstance(error, OSError) and is_full(error))
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether a write has met damage, and not a full disk. Any other error is raised, as it cannot be mended."""
+    """Return True for corruption and False for a full disk. Any other error is unrecoverable, and is re-raised."""
     if not isinstance(error, DamageError) and not lacks_room(error):
         raise error
     return isinstance(error, DamageError)
 
 
 class Room:
-    """One replica's share of its disk."""
+    """Reserves disk space for one replica, and retries its writes while the disk is full."""
 
     def __init__(self, clock: Clock, blocking: Blocking, disk: NodeSpace) -> None:
         self.missing: NoSpaceError | None = None
-        """The error of the write for which the replica is waiting for room, or None. Nothing else goes on meanwhile."""
+        """The error of the write that is waiting for space, or None. The replica makes no other progress meanwhile."""
         self._clock = clock
         self._blocking = blocking
         self._disk = disk
         self._closed = False
         self._overdrawn = 0
-        """Bytes that were admitted since the disk became full."""
+        """The number of bytes admitted since the disk became full."""
 
     def close(self) -> None:
-        """Make every wait for room fail, because the replica is being closed."""
+        """Fail all waits for space, because the replica is closing."""
         self._closed = True
 
     def is_ample(self, log: ShardLog, size: int) -> bool:
-        """Whether an entry of that size needs no `admit`."""
+        """Whether there is enough space to skip `admit` for an entry of this size."""
         return not self._disk.full and log.room >= size + SPARE_BYTES
 
     async def admit(self, log: ShardLog, size: int, *, alone: bool, grows: bool) -> Refuses | None:
-        """Reserve room for a leader's next entry. Return None if it fits, or else a test for the commands to refuse.
+        """Reserve space for a leader's next entry. Return None if it fits, or a predicate for the commands to reject.
 
-        `alone` says that no other node could lead the shard, and `grows` that the entry stores values.
+        `alone` is true if no other node could lead the shard, and `grows` is true if the entry stores values.
         """
         disk = self._disk
         fits = await self.take(log, size + SPARE_BYTES)
         self._overdrawn = self._overdrawn + size if disk.full else 0
         if not fits and not (grows and alone):
-            fits = await self.take(log, size + SPARE_BYTES)  # the look may have given back half of the reserve
+            # Retry, because measuring the disk may have released half of the reserve.
+            fits = await self.take(log, size + SPARE_BYTES)
         if grows:
-            # In a cluster, small writes go on for the moment that it takes until another node leads.
+            # In a cluster, keep accepting small writes for the short time until another node takes over as leader.
             borne = 0 if alone else reserve_size(disk.space.total) // 8
             return None if fits and self._overdrawn <= borne else stores_values
         if not fits and log.room < size + LAST_BYTES:
@@ -107,7 +109,7 @@ class Room:
         return None
 
     async def take(self, log: ShardLog, size: int) -> bool:
-        """Have the log allocate `size` bytes behind its end. Return False if the disk has no room for them."""
+        """Preallocate `size` bytes after the end of the log. Return False if the disk has no space for them."""
         before = log.room
         if before >= size:
             return True
@@ -120,7 +122,7 @@ class Room:
         return True
 
     async def found_for[T](self, work: Callable[[], Awaitable[T]]) -> T:
-        """Do some work, and repeat it for as long as the disk is full. Raises NoSpaceError if the replica closes."""
+        """Run `work`, retrying for as long as the disk is full. Raises NoSpaceError if the replica closes."""
         while True:
             waited = self.missing is not None
             try:
@@ -137,7 +139,7 @@ class Room:
             await self._disk.release(RELEASED_BYTES)
 
     async def wait(self, seconds: float) -> None:
-        """Let some time pass. Raises NoSpaceError when the replica is closed."""
+        """Sleep for `seconds`. Raises NoSpaceError if the replica is closed."""
         if self._closed:
             raise self.missing or no_space()
         await self._clock.sleep(seconds)

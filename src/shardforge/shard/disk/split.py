@@ -1,16 +1,17 @@
-"""Decides what a split makes of a shard. Every replica, and every replay, comes to the same result.
+"""Computes the result of a shard split. The result is the same on every replica and in every replay.
 
-A `Split` is alone in its entry, and is applied in two steps. First the child is made from a checkpoint of the parent's
-engine, without the keys that stay with the parent. Its log begins at `FIRST`. Then one batch shrinks the parent's span,
-raises its epoch, removes the child's keys, and notes the entry as applied.
+A `Split` is the only command in its entry, and is applied in two steps. First, the child is created from a checkpoint
+of the parent's engine, minus the keys that stay with the parent. Its log starts at `FIRST`. Second, one batch shrinks
+the parent's span, increments its epoch, removes the child's keys, and marks the entry as applied.
 
-    engine at i-1  --checkpoint-->  child: durable in its place  -->  parent: keys removed, span, epoch, applied i
+    engine at i-1  --checkpoint-->  child: durable in its folder  -->  parent: keys removed, span, epoch, applied i
 
-A crash during the first step leaves nothing of the child, and the replay makes it again from the same state. After a
-later crash the replay finds the child, and leaves it alone. So the parent removes only what is durable in the child.
+A crash during the first step leaves no child, and the replay creates it again from the same state. After a later crash,
+the replay finds the child and leaves it unchanged. So the parent removes only keys that are durable in the child.
 
-The child's first term is `FIRST`. All its members begin with their vote in that term given to the split's proposer, so
-nobody else can win it. The proposer leads the child without an election, if it still leads the parent.
+The child's first term is `FIRST`. All its members start out having voted for the split's proposer in that term, so no
+other node can win it. If the proposer still leads the parent, it leads the child without an election.
+
 PURE.
 """
 
@@ -44,23 +45,23 @@ class Division(NamedTuple):
 
     @property
     def batch(self) -> list[Write]:
-        """The split's writes in the parent's batch."""
+        """The writes that the split adds to the parent's batch."""
         return [put_description(self.parent)]
 
     @property
     def cleared(self) -> list[tuple[bytes, bytes]]:
-        """The engine's spans that are not the parent's any more."""
+        """The engine spans that no longer belong to the parent."""
         return mvcc.everything_of(self.child.span.start, self.child.span.end)
 
 
 def division(shard: ShardDescriptor, members: ConfState, command: Split, term: int, attempt: int) -> Division | None:
-    """Return the result of a split in an entry of `term`, or None if it is refused.
+    """Return the result of a split proposed in an entry of `term`, or None if the split is rejected.
 
-    `attempt` is the shard's last attempt to merge. A split that was proposed before that one is refused.
+    `attempt` is the shard's latest merge attempt. A split that was proposed before that attempt is rejected.
     """
     span = shard.span
     if command.term != term or command.epoch != shard.epoch + 1 or command.merge_attempt != attempt:
-        return None  # it was proposed for another state of the shard
+        return None  # the shard has changed since the split was proposed
     if shard.id == META_SHARD or not span.start < command.at < span.end or members.voters_outgoing:
         return None
     low, high = span.divide(command.at)
@@ -75,7 +76,7 @@ def division(shard: ShardDescriptor, members: ConfState, command: Split, term: i
 
 
 def begin(division: Division, engine: Engine, log: ShardLog) -> None:
-    """Make a copy of the parent's engine, and an empty log, the child's. Durable once both are flushed."""
+    """Initialize the child from a copy of the parent's engine and an empty log. Durable once both are flushed."""
     span = division.child.span
     for kind in mvcc.KINDS:
         engine.delete_span(kind, kind + span.start)

@@ -1,11 +1,12 @@
-"""This package runs all replicas of one node.
+"""Runs all replicas of one node.
 
-host                opens, finds and closes the replicas, and passes Raft messages to them
-clockwork           the one timer that ticks them
-lease               tells whether a leader may still read without asking the others
-rest                tells when periodic work can be left out, because nothing happens
-snapshot_service    answers other nodes that fetch the state of a replica
-scrub               reads all files slowly, to find damage early
-reopen              opens a replica again that its disk has stopped
-floors              makes a replica keep the promises that its disk may have forgotten
+host                opens, finds and closes replicas, and routes Raft messages to them
+clockwork           the single timer that ticks all replicas
+lease               checks whether a leader can serve reads without contacting its followers
+rest                detects an idle node, so that periodic work can be skipped
+snapshot_service    serves replica snapshots to other nodes
+scrub               reads all files slowly, to detect corruption early
+reopen              reopens a replica that stopped on a disk error
+floors              keeps a replica from contradicting votes and acknowledgements that its disk may have lost
+quarantine          stops serving a replica that may silently return wrong rows
 """

@@ -1,4 +1,4 @@
-"""The one timer that ticks all Raft groups of a node."""
+"""Ticks all Raft groups of a node from a single timer."""
 
 from __future__ import annotations
 
@@ -14,61 +14,61 @@ if TYPE_CHECKING:
 
 EXPIRY_TICKS = 40
 HEARTBEATS_AT_ONCE = 2
-"""An idle node wakes up only once in this many heartbeats, and then takes all their ticks at once.
+"""An idle node wakes only once per this many heartbeat intervals, and then runs all their ticks together.
 
-A node is idle if it leads nothing, or nothing that was used of late. Wake-ups are its main cost. An election timeout
-lasts many more heartbeats, and the leases still hold.
+A node is idle if it leads no shard that was used recently. Wake-ups are the main cost of an idle node. The election
+timeout is many heartbeats longer, and leases remain valid.
 """
 PATIENCE_MAX = 2.0
-"""If the event loop is often late, its followers' election timeout is stretched, by this factor at most."""
+"""The maximum factor by which followers' election timeouts are stretched when the event loop often runs late."""
 LATE_MS = 5.0
-"""A timer that is later than this shows a pause of the event loop, and not merely the clock's resolution."""
+"""A timer that fires later than this indicates an event loop stall, rather than just the clock's resolution."""
 TURNS = 2
-"""The iterations of the event loop after which all that has arrived has been read."""
+"""The number of event loop iterations needed to read all messages that have already arrived."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class Clockwork:
-    """The ticks of one host."""
+    """The Raft tick timer of one host."""
 
     def __init__(self, host: Host, clock: Clock) -> None:
         self.lag_ms = 0.0
-        """The event loop's largest recent delay. Followers wait that much longer before they suspect their leader."""
+        """The event loop's largest recent delay. The longer it is, the longer followers wait before an election."""
         self._host = host
         self._clock = clock
         self._sleep = host.sleep
         self._timing = host.timing
         self._owed = 0.0
-        """The part of a tick that the followers have not had yet."""
+        """The fraction of a tick that the followers have not received yet."""
         self._ticks = self._beaten = 0
         self._due = 1, 0.0
-        """The ticks of the next round, and the milliseconds by which it is late."""
+        """The number of ticks in the next round, and how late that round is in milliseconds."""
 
     def job(self) -> Job:
-        """The job of the ticks. It never backs off for longer than a heartbeat, which would cost elections."""
+        """Return the tick job. Its backoff is at most one heartbeat interval, because more would trigger elections."""
         tick = self._timing.tick_ms / 1000
         return Job(
             "raft ticks", Lifetime.PROCESS, self.run, self._wait, backoff=(tick, tick * self._timing.heartbeat_ticks)
         )
 
     async def _wait(self) -> None:
-        """Sleep until ticks are due. Where nothing is urgent, several come at once.
+        """Sleep until ticks are due. If nothing is urgent, several ticks are batched into one wake-up.
 
-        A pause of the event loop adds no ticks, because the messages of that time have not been read yet.
+        An event loop stall adds no ticks, because the messages that arrived during the stall have not been read yet.
         """
         steps = self._steps()
         seconds = self._host.pause(steps * self._timing.tick_ms / 1000)
         before = self._clock.monotonic_ns()
         await self._clock.sleep(seconds)
         if self._late_ms(before, seconds) > LATE_MS:
-            for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
+            for _ in range(TURNS):  # process messages that arrived during the stall before counting timeouts
                 await self._clock.sleep(0)
         self._due = steps, self._late_ms(before, seconds)
 
     async def run(self) -> None:
         """Tick all groups that are awake."""
-        (steps, late_ms), self._due = self._due, (1, 0.0)  # a repeated round must not run ahead of the time
+        (steps, late_ms), self._due = self._due, (1, 0.0)  # a retried round must not run the same ticks again
         for _ in range(steps):
             self.lag_ms = max(late_ms, self.lag_ms * 0.995)
             patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
@@ -98,11 +98,11 @@ class Clockwork:
             replica.fail(error)
 
     def _steps(self) -> int:
-        """Return the number of ticks to sleep: one while a shard has no leader, or else those of whole heartbeats."""
+        """Return how many ticks to sleep: one while a shard has no leader, and whole heartbeat intervals otherwise."""
         if not self._timing.may_skip_heartbeats:
-            return 1  # several ticks at once could end a short timeout between two heartbeats
+            return 1  # batched ticks could make a short timeout expire between two heartbeats
         groups = [replica.group for replica in self._host.awake()]
-        # The winner of a hurried election still says `hurries`.
+        # `hurries` remains set on the winner of an expedited election.
         calm = self._host.meta_leads and self._host.slumber is not None
         if self._sleep.hurries or (not calm and any(group.lead is None or group.hurries for group in groups)):
             return 1
@@ -111,5 +111,5 @@ class Clockwork:
         return self._timing.heartbeat_ticks * at_once
 
     def _late_ms(self, before_ns: int, seconds: float) -> float:
-        """The milliseconds by which a pause of `seconds`, begun at `before_ns`, ends late."""
+        """Return how many milliseconds late a sleep of `seconds` that started at `before_ns` has ended."""
         return (self._clock.monotonic_ns() - before_ns) / 1e6 - seconds * 1000

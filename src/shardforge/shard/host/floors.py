@@ -1,8 +1,10 @@
-"""Makes a replica keep the promises that its disk may have forgotten (docs/internals/identity.md). PURE.
+"""Keeps a replica from contradicting Raft votes and acknowledgements that its disk may have lost.
 
-A copy of a disk lacks the votes and the entries that the original has given and acknowledged since. A *floor* is the
-most that these can have been, by the account of the other voters. A replica that has caught up is above its floor, and
-the floor then changes nothing.
+A disk that was copied or rolled back lacks the votes that the original has cast, and the entries that it has
+acknowledged, since then. A *floor* is an upper bound on both, derived from the state of the other voters. Once a
+replica has caught up beyond its floor, the floor has no effect. See docs/internals/identity.md.
+
+PURE.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ class Floor(NamedTuple):
 
 
 def raise_term(raft: Raft, floor: Floor) -> None:
-    """Raise a replica's term to its floor's, with the vote spent."""
+    """Raise a replica's term to the floor's term, and mark its vote in that term as used."""
     if raft.term < floor.term:
         raft.become_follower(floor.term, NO_NODE)
     if raft.term == floor.term and raft.vote == NO_NODE:
@@ -33,7 +35,7 @@ def raise_term(raft: Raft, floor: Floor) -> None:
 
 
 def admit(raft: Raft, floor: Floor, message: Message) -> bool:
-    """Return whether a replica may take a message. It supports no log that ends below the floor, not even its own."""
+    """Return whether a replica may process a message. It backs no candidate with a log below the floor, even itself."""
     raise_term(raft, floor)
     if message.kind in _REQUESTS:
         return (message.log_term, message.index) >= (floor.log_term, floor.log_index)
@@ -41,11 +43,14 @@ def admit(raft: Raft, floor: Floor, message: Message) -> bool:
 
 
 def has_reached(raft: Raft, floor: Floor) -> bool:
-    """Whether a replica's log has everything that it may have helped to commit."""
+    """Whether a replica's log contains every entry that it may have helped to commit."""
     return (raft.log.last_term, raft.log.last_index) >= (floor.log_term, floor.log_index)
 
 
 def renew_promise(raft: Raft, now_us: int) -> None:
-    """Refuse all votes for a while, as after a start. A leader's lease may rest on a promise of the original disk."""
+    """Refuse to vote for an election timeout, as after a restart.
+
+    A leader's lease may depend on a promise not to vote that was made by the node with the original disk.
+    """
     if not raft.is_alone:
         raft.promised_until_us = raft.surroundings.assume_promise(now_us + raft.config.election_timeout_us)

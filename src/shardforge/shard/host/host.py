@@ -1,8 +1,8 @@
-"""The host opens, finds and closes all replicas of a node.
+"""Defines `Host`, which opens, finds and closes all replicas of a node.
 
-It is the one place where a node's Raft groups meet. One timer ticks them all (`clockwork`), their messages to each
-other node share frames (`shard/transport/peers.py`), and one service sends their snapshots. The host does not decide
-which replicas a node has. The controller does.
+The host owns what a node's Raft groups share: one timer ticks them all (`clockwork`), their messages to each peer are
+batched into frames (`shard/transport/peers.py`), and one service sends their snapshots. The controller, not the host,
+decides which replicas a node has.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ from shardforge.versions import OLDEST, ClusterVersion, VersionGate
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
 DAMAGE_SECONDS = 5.0
-"""How often a node without requests looks for damage, which the scrub or a compaction may have met."""
+"""How often an idle node checks whether the scrub or a compaction has detected corruption."""
 RESIGN_SECONDS = 30.0
 AT_REST_NS = 2_000_000_000
 MANY_REPLICAS = 16
-"""Rounds over fewer replicas cost too little to be left out."""
+"""With fewer replicas than this, periodic work is too cheap to be worth skipping."""
 
 log = logging.getLogger("shardforge.shard")
 error_log = logging.getLogger("shardforge.error")
@@ -87,19 +87,19 @@ class Host:
         self.counters = LogCounters()
         self.snapshots = SnapshotCounters()
         self.lost: dict[ShardId, DamageError] = {}
-        """Shards whose replica here cannot be opened, until their groups have removed it."""
+        """Shards whose local replica cannot be opened. Each stays here until its group removes the replica."""
         self.repaired: Sequence[str] = ()
-        """Descriptions of the damage on this node's disk that was repaired without loss, for the operator."""
+        """Descriptions, for the operator, of corruption on this node's disk that was repaired without data loss."""
         self.frozen: dict[ShardId, ReadOnly] = {}
-        """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
+        """Corrupt shards that have no other replica. They are read-only, to prevent further loss."""
         self.floors: Mapping[ShardId, Floor] = {}
-        """What the replicas may have promised on a disk that has since been copied or rolled back."""
+        """What each replica may have voted for and acknowledged before its disk was copied or rolled back."""
         self.on_history: Callable[[Message], None] = lambda _message: None
         self.screen: Callable[[ShardId, Message], bool] | None = None
-        """Decides whether a Raft message is taken, while a disk is unchecked or has gone back in time."""
+        """Filters incoming Raft messages while a disk is unverified or has been rolled back."""
         self.disk = NodeSpace()
         self.file_budget: FileBudget | None = None
-        """The limit of open files, or None if the replicas are in memory."""
+        """The open-file budget, or None if the replicas are in memory."""
         self._file_pressure = Pressure.OK
         self._files_of = files_of
         self._on_failure = on_failure
@@ -110,10 +110,10 @@ class Host:
         self._replicas: dict[ShardId, Replica] = {}
         self._ticked: list[Replica] | None = None
         self._ticked_at = 0
-        """`_ticked` lists the replicas that were awake when `Sleep.changes` had this value. It is None if outdated."""
+        """`_ticked` caches the replicas that were awake when `Sleep.changes` had this value, or is None if stale."""
         self._listeners: list[Callable[[Replica], None]] = []
         self.reshape_listeners: list[Callable[[Replica], None]] = []
-        """Each of these is the first to get the child of a split, or the replica that a merge has enlarged."""
+        """Called, before the other listeners, with the child of a split or the replica that a merge has enlarged."""
         self._heard = Signal()
         self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
         self._started = self._closing = False
@@ -121,12 +121,12 @@ class Host:
         """The replicas that `drop` is closing."""
         self._resigned_at = float("-inf")
         self._told: set[ShardId] = set()
-        """The shards whose damage was reported."""
+        """The shards whose corruption has been reported."""
         self._repairs_told = 0
         self.leases_asked = 0
         self._rest = Rest(AT_REST_NS)
         self._unwritten = 0
-        self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # in their sleep the sum can only fall
+        self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # the sum can only fall while shards sleep
         self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
         self.surroundings = surroundings = Surroundings(self.gate, self.timing.election_us - self.timing.promise_us)
@@ -163,7 +163,7 @@ class Host:
         network.on_lost(self._on_lost)
         States(network, clock, self.find, self.snapshots)
 
-    # ---- which replicas --------------------------------------------------------------------------
+    # ---- the set of replicas ---------------------------------------------------------------------
 
     @property
     def replicas(self) -> list[Replica]:
@@ -177,12 +177,12 @@ class Host:
 
     @property
     def live(self) -> list[Replica]:
-        """The replicas, except those whose shard was absorbed by another one that is here."""
+        """The replicas, excluding those whose shard was merged into another shard on this node."""
         ended = {shard for replica in self._replicas.values() for shard in replica.descriptor.absorbed}
         return [replica for replica in self.replicas if replica.id not in ended]
 
     def find(self, shard: ShardId) -> Replica | None:
-        """The replica of a shard, if there is one here."""
+        """Return the local replica of a shard, or None."""
         return self._replicas.get(shard)
 
     def _member_of(self, shard: ShardId) -> GroupMember | None:
@@ -190,13 +190,13 @@ class Host:
         return None if replica is None else replica.group
 
     def find_meta(self) -> Replica | None:
-        """The replica of the meta shard, if there is one here."""
+        """Return the local replica of the meta shard, or None."""
         return self._replicas.get(META_SHARD)
 
     def open(self, shards: Iterable[ShardDescriptor]) -> None:
         """Open replicas without starting them. This blocks.
 
-        Raises DamageError if nothing can be saved of a shard that no other node has. Any error closes the host.
+        Raises DamageError if a shard has no other replica and nothing can be salvaged. Any error closes the host.
         """
         try:
             self._open(list(shards))
@@ -205,7 +205,7 @@ class Host:
             raise
 
     def _open(self, shards: list[ShardDescriptor]) -> None:
-        self._warn_of_files(len(self._replicas) + len(shards))  # first: there may be too few to open them
+        self._warn_of_files(len(self._replicas) + len(shards))  # warn first: opening may exceed the limit
         for descriptor in shards:
             files, lone = self._files_of(descriptor), descriptor.voters == (self.node,)
             try:
@@ -223,7 +223,7 @@ class Host:
 
     @property
     def shard_room(self) -> int | None:
-        """How many more replicas the limit of open files allows, or None if there is no limit."""
+        """How many more replicas the open-file limit allows, or None if there is no limit."""
         return None if self.file_budget is None else max(0, self.file_budget.shards - len(self._replicas))
 
     def _warn_of_files(self, shards: int) -> None:
@@ -234,7 +234,7 @@ class Host:
                     logger.warning("%s", self.file_budget.warning(shards))
 
     def _over(self, descriptor: ShardDescriptor, files: ShardFiles, opening: Callable[[], Opened]) -> Replica:
-        """Open files, and make a replica over them. If that fails, as it may on damage, the files are closed again."""
+        """Open the files and create a replica on them. On failure, such as corruption, close the files again."""
         opened = opening()
         try:
             return Replica(descriptor, files, self._with, opened)
@@ -247,7 +247,7 @@ class Host:
         def salvage() -> Opened:
             opened = files.open_salvaged(descriptor, self.node, self._clock.wall_us())
             if descriptor.id == META_SHARD and files.alone and files.kept is None:
-                return _checked_catalog(files, opened)  # a repaired log begins later than the catalog's copy ends
+                return _checked_catalog(files, opened)  # a repaired log starts after the catalog's backup copy ends
             return opened
 
         return salvage
@@ -258,16 +258,13 @@ class Host:
             self.frozen[replica.id] = why
 
     def adopt(self, shards: Iterable[ShardDescriptor]) -> None:
-        """Open replicas that this node was given, and start them. Blocks as long as opening does.
-
-        Raises 57P03 when the host closes.
-        """
+        """Open and start replicas newly assigned to this node. This blocks. Raises 57P03 if the host is closing."""
         if self._closing:
             raise ConsensusError("the node is stopping", "57P03")
         shards = list(shards)
         self._open(shards)
         if not self._started:
-            return  # a node that has just joined may be given some before `start`, which starts them all
+            return  # a node that just joined may get replicas before `start`, which starts them all
         for descriptor in shards:
             if descriptor.id not in self.lost:
                 self._replicas[descriptor.id].start()
@@ -278,7 +275,7 @@ class Host:
             self._reopening.consider(replica, error)
 
     async def reopen(self, replica: Replica) -> None:
-        """Put another replica over the same files in the place of one, which is closed first."""
+        """Close a replica, and replace it with a new one on the same files."""
         await replica.close()
         if self._closing or self._replicas.get(replica.id) is not replica:
             return
@@ -296,7 +293,7 @@ class Host:
         self.announce(again)
 
     def _give_up(self, replica: Replica, damage: DamageError) -> None:
-        """Mark a stopped replica as damaged for good, so that the controller replaces it."""
+        """Mark a stopped replica as permanently corrupt, so that the controller replaces it."""
         replica.group.failure = damage
         self.announce(replica)
 
@@ -314,22 +311,22 @@ class Host:
 
     @property
     def space(self) -> Space:
-        """The room on the disk, as it was last looked at."""
+        """The last measurement of disk space."""
         return self.disk.space
 
     def lacks_space(self) -> bool:
-        """Whether the disk is nearly full, or full."""
+        """Whether the disk is full or nearly full."""
         return self.space.pressure is not Pressure.OK
 
     def set_space(self, space: Space, unwritten: int = 0) -> None:
-        """Note how much room the disk has. If the pressure on it has changed, the listeners are told."""
+        """Record a measurement of disk space, and notify the listeners if the pressure level has changed."""
         before = self.space
         self.disk.learn(space, unwritten)
         if before.pressure is not space.pressure and (meta := self.find_meta()) is not None:
             self.announce(meta)
 
     def unwritten_bytes(self) -> int:
-        """The bytes that the replicas have accepted, and still have to write to the disk."""
+        """Return the number of bytes that the replicas have accepted but not yet written to disk."""
         if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
             self._unwritten = sum(one.machine.unwritten_bytes for one in self.replicas if one.id != META_SHARD)
         meta = self.find_meta()
@@ -337,10 +334,10 @@ class Host:
 
     @property
     def slumber(self) -> int | None:
-        """A number that stays the same for as long as all data shards here sleep, or None while one is awake.
+        """A token that is constant while all local data shards sleep, or None while any is awake.
 
-        Periodic work is left out while this number does not change. It is always None on a node with few replicas, or
-        with little room on its disk.
+        Periodic work is skipped while it is unchanged. It is always None if the node has few replicas or little disk
+        space.
         """
         if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
             return None
@@ -348,21 +345,21 @@ class Host:
 
     @property
     def stillness(self) -> object:
-        """A value that stays the same while all data shards sleep and nobody reads or locks here, or else None."""
+        """A token that is constant while all data shards sleep and no reads or locks are served, otherwise None."""
         slumber = self.slumber
         if slumber is None or self.sleep.lone or not self.at_rest():
             return None
         return slumber, self.counters.entries, self.leases_asked
 
     def pause(self, period: float) -> float:
-        """Return how long periodic work sleeps until its next round. Idle nodes do theirs at the same moments."""
+        """Return how long periodic work should sleep. Idle nodes align their wake-ups to multiples of `period`."""
         return period if self.stillness is None else in_step(self._clock.wall_us(), period)
 
     def damaged(self) -> dict[ShardId, DamageError]:
-        """Return the shards whose replicas here are damaged, whether they still run or not. Each is logged once.
+        """Return the shards whose local replicas are corrupt, whether or not they are running. Each is logged once.
 
-        This also begins their repair. A replica whose repair may still succeed is left out, because nobody else has to
-        act.
+        This also starts their repair. A replica whose repair may still succeed is omitted, because it needs no outside
+        action.
         """
         seen = {shard: replica.damage for shard, replica in self._replicas.items()}
         known = {shard: DamageError(why.reason) for shard, why in self.frozen.items() if shard in self._replicas}
@@ -382,11 +379,11 @@ class Host:
         return {shard: damage for shard, damage in found.items() if shard not in repairs}
 
     def listen(self, listener: Callable[[Replica], None]) -> None:
-        """Have `listener` called whenever a replica's role, leader, members or state of service changed."""
+        """Register `listener` to be called when a replica's role, leader, members or serving state changes."""
         self._listeners.append(listener)
 
     def unlisten(self, listener: Callable[[Replica], None]) -> None:
-        """Call the listener no more."""
+        """Unregister a listener."""
         self._listeners.remove(listener)
 
     def _merged(self, replica: Replica) -> None:
@@ -405,12 +402,12 @@ class Host:
         forked: Forked | None,
         inherits_us: int | None,
     ) -> None:
-        """Start the child of a split. From now on it is a replica like any other."""
+        """Start the child of a split as a regular replica."""
         self.counters.splits += 1
         child = self._replicas.get(shard.id)
         if child is None:
             if forked is None:
-                return  # it was removed from this node since: its group has no member here
+                return  # the child has since been removed from this node
             child = Replica(shard, forked[0], self._with, forked[1:])
             self._put(child)
             self._warn_of_files(len(self._replicas))
@@ -426,28 +423,28 @@ class Host:
 
     @property
     def whole(self) -> bool:
-        """Whether the replicas here hold every key. The child of a split on other nodes may be missing."""
+        """Whether the local replicas cover the whole key space. The child of a split on other nodes may be missing."""
         return tiles(replica.descriptor for replica in self.live)
 
     def announce(self, replica: Replica) -> None:
-        """Tell the listeners that a replica has changed."""
+        """Notify the listeners that a replica has changed."""
         for listener in list(self._listeners):
             listener(replica)
         self._heard.send()
 
     async def heard(self) -> None:
-        """Return when something came from another node, or changed here."""
+        """Wait until Raft messages arrive or a local replica changes."""
         await self._heard.wait()
 
     @property
     def replaying(self) -> bool:
-        """Whether a shard that only this node can lead is on its way to serve."""
+        """Whether a shard that only this node can lead is still starting up."""
         waiting = (one for one in self.live if not one.led_term and one.failure is None and one.damage is None)
         return any(one.group.alone for one in waiting)
 
     @property
     def meta_leads(self) -> bool:
-        """Whether the meta shard is here and serves as leader."""
+        """Whether this node is serving as the meta shard's leader."""
         meta = self.find_meta()
         return meta is not None and bool(meta.led_term)
 
@@ -456,10 +453,10 @@ class Host:
         """Whether this node is the only voter of every shard."""
         return all(replica.group.alone for replica in self._replicas.values())
 
-    # ---- life ------------------------------------------------------------------------------------
+    # ---- lifecycle -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start all replicas, the clockwork and the scrub."""
+        """Start all replicas, the tick timer and the scrub."""
         for replica in self.replicas:
             replica.start()
         self._started = True
@@ -467,19 +464,19 @@ class Host:
         _ = self.jobs.start(self.scrub.job(), self._tasks)
 
     def awake(self) -> list[Replica]:
-        """The replicas that do not sleep."""
+        """Return the replicas that are not asleep."""
         if self._ticked is None or self._ticked_at != self.sleep.changes:
             self._ticked = [replica for replica in self._replicas.values() if not replica.group.asleep]
             self._ticked_at = self.sleep.changes
         return self._ticked
 
     def take_longest_sync_ns(self) -> int:
-        """Return the longest sync of a log since the last call, counting those that are still running."""
+        """Return the longest log sync since the last call, including syncs that are still running."""
         longest_ns, self.counters.longest_sync_ns, now_ns = self.counters.longest_sync_ns, 0, self._clock.monotonic_ns()
         return max([longest_ns, *(replica.sync_overdue_ns(now_ns) for replica in self.awake())])
 
     def look_after_replicas(self) -> None:
-        """Let go of states that nobody pulls, and look for damage."""
+        """Release pinned snapshots that are no longer being fetched, and check for corruption."""
         if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
             for replica in list(self._replicas.values()):
                 replica.group.expire_pins()
@@ -487,13 +484,13 @@ class Host:
 
     @property
     def has_found_damage(self) -> bool:
-        """Whether the last look at the replicas has found any."""
+        """Whether the last check of the replicas found corruption."""
         return bool(self._told)
 
     def _look_for_damage(self) -> None:
-        """Report damage. If the meta shard is damaged here, hand it over at once, since other repairs need it.
+        """Report corruption. If the local meta replica is corrupt, resign at once, since other repairs depend on it.
 
-        The node resigns at most once in `RESIGN_SECONDS`, because all replicas of the meta shard may be damaged.
+        The node resigns at most once per `RESIGN_SECONDS`, because all replicas of the meta shard may be corrupt.
         """
         for what in self.repaired[self._repairs_told :]:
             self._repairs_told += 1
@@ -503,13 +500,13 @@ class Host:
         meta = self.find_meta() if META_SHARD in self.damaged() else None
         if meta is not None and meta.damage is not None and meta.group.only_copy and meta.files.alone:
             if meta.failure is None:
-                meta.fail(meta.damage)  # it is opened again, as at a start, with what is left
+                meta.fail(meta.damage)  # it is then reopened and salvaged, as at startup
         elif meta is not None and meta.group.is_leader and now - self._resigned_at > RESIGN_SECONDS:
             self._resigned_at = now
             meta.group.resign()
 
     def at_rest(self) -> bool:
-        """Return whether nothing was written here for a while, and no read has asked for a lease."""
+        """Return whether the node has had no writes and no lease checks for reads recently."""
         return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
 
     def _on_lost(self, node: NodeId) -> None:
@@ -535,31 +532,31 @@ class Host:
                     replica.fail(error)
                 except Exception as error:
                     log.exception("shard %d: a message of node %d", shard, sender)
-                    replica.fail(error)  # only this replica stops, and the connection stays
+                    replica.fail(error)  # stop only this replica, and keep the connection
         self._heard.send()
 
     def resign_where_damaged(self) -> None:
-        """Let other voters lead the shards whose files are damaged here."""
+        """Give up the leadership of shards whose local files are corrupt."""
         for replica in self.replicas:
             if replica.damage is not None:
                 replica.group.resign()
 
     async def close(self) -> None:
-        """Finish what is under way and close everything."""
+        """Finish the work in progress and close everything."""
         self._closing = True
         await self._tasks.stop()
         for replica in (*self.replicas, *self._dropping):
             await replica.close()
 
     def close_unstarted(self) -> None:
-        """Close the files of a host that will never start, so that this process can open them again. This blocks."""
+        """Close the files of a host that will never start, so that this process can reopen them. This blocks."""
         self.kill()
         for replica in self.replicas:
             replica.machine.close_log()
             replica.machine.engine.close()
 
     def kill(self) -> None:
-        """Stop at once, as a crash would. Tests and the simulator use this."""
+        """Stop immediately, as in a crash. Used by tests and the simulator."""
         self._closing = True
         self._tasks.cancel()
         for replica in self.replicas:
@@ -572,12 +569,12 @@ def _opening(descriptor: ShardDescriptor, files: ShardFiles, *, lone: bool) -> C
 
 
 def _checked_catalog(files: ShardFiles, opened: Opened) -> Opened:
-    """Read all of a lone node's meta shard, and renew its copy. Nothing works without it, so damage must show now."""
+    """Verify all of a single node's meta shard up front, as nothing works without it, and refresh its backup copy."""
     engine, log = opened
     try:
         read_everything(engine)
         if log.base_index > FIRST:
-            with suppress(OSError):  # a flush tries again
+            with suppress(OSError):  # the next flush retries
                 files.copy_catalog(engine, log.base_index)
     except BaseException:
         log.close()

@@ -1,7 +1,9 @@
-"""The lease of a shard's leader: while it is held, no other replica can have begun to lead.
+"""Implements a shard leader's lease. While the lease is held, no other replica can have become leader.
 
-A read is linearizable when the lease is held at some moment after it began. The lease's end is looked up once, and kept
-until it has passed. Whatever may end it early (a transfer, a new member, a lost leadership) calls `drop`.
+A read is linearizable if the lease is held at some point after the read started. The expiry time is computed once and
+cached until it passes. Anything that may end the lease early (a leadership transfer, a new member, a lost leadership)
+must call `drop`.
+
 Source: Ongaro's thesis, section 6.4.1.
 """
 
@@ -27,7 +29,7 @@ class Lease:
         self._watcher: Callable[[int], None] | None = None
 
     def watch(self, watcher: Callable[[int], None] | None) -> None:
-        """Tell `watcher` the lease's end, now and whenever it is looked up or dropped."""
+        """Call `watcher` with the lease's expiry time, now and whenever it is recomputed or dropped."""
         self._watcher = watcher
         self._tell()
 
@@ -36,12 +38,15 @@ class Lease:
             self._watcher(self._until_us)
 
     def drop(self) -> None:
-        """Forget the lease's end, so that the next `held` looks it up again."""
+        """Invalidate the cached expiry time, so that the next `held` recomputes it."""
         self._until_us, self._endless = 0, False
         self._tell()
 
     def held(self, upkeep: bool = False) -> bool:
-        """Return whether the lease is held now. A call for `upkeep` serves no client, so the node stays at rest."""
+        """Return whether the lease is held now.
+
+        An `upkeep` check serves no client, so the node still counts as idle.
+        """
         if self._endless:
             return True
         now_us = self._now_ns() // 1000

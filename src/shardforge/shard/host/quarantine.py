@@ -1,8 +1,9 @@
-"""Quarantines a replica whose rows may be wrong without an error, until an operator accepts the loss.
+"""Quarantines a replica that may silently return wrong rows, until an operator accepts the loss.
 
-A quarantined replica stays in its Raft group, and keeps its files. It is not read, lent, split, merged or moved.
-While it leads, its shard answers XX001 (`shard/leader/quarantine.py`).
-Invariant: a tenure is quarantined from its beginning to its end, or not at all.
+A quarantined replica stays in its Raft group and keeps its files. It is not read, mirrored, split, merged or moved.
+While it is the leader, calls to its shard fail with XX001 (`shard/leader/quarantine.py`).
+
+Invariant: a tenure is quarantined either for its whole duration or not at all.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ error_log = logging.getLogger("shardforge.error")
 
 
 def quarantine_of(host: Host, replica: Replica) -> str:
-    """Return why a replica must not answer as leader, or "".
+    """Return why a replica must not serve as leader, or "" if it may.
 
-    No login works without the meta shard, so that one always answers. Its quarantine applies to the data shards.
+    The meta shard always serves, because logins depend on it. Its quarantine applies to the data shards instead.
     """
     if replica.id == META_SHARD:
         return ""
@@ -32,7 +33,7 @@ def quarantine_of(host: Host, replica: Replica) -> str:
 
 
 def quarantine(host: Host, replica: Replica, reason: str) -> None:
-    """Quarantine a replica at once. Whatever relies on that after a crash has to wait for `store_quarantines`."""
+    """Quarantine a replica immediately. Callers that need this to survive a crash must await `store_quarantines`."""
     if replica.files.quarantine:
         return
     for logger in (log, error_log):
@@ -42,7 +43,7 @@ def quarantine(host: Host, replica: Replica, reason: str) -> None:
 
 
 async def store_quarantines(host: Host) -> None:
-    """Return when all quarantines are durable, also those that begin meanwhile. Raises StorageError."""
+    """Persist all quarantines, including those that begin during the call. Raises StorageError."""
     while due := [replica for replica in host.replicas if replica.files.has_unstored_quarantine]:
         try:
             await host.blocking.run(due[0].files.store_quarantine)
@@ -51,14 +52,15 @@ async def store_quarantines(host: Host) -> None:
 
 
 async def accept_loss(host: Host, shard: ShardId) -> None:
-    """End the quarantine of this node's replica, if it has one: first on disk. Raises StorageError, OSError."""
+    """Lift the quarantine of the local replica, if any, first on disk. Raises StorageError, OSError."""
     replica = host.find(shard)
     if replica is None or not (reason := replica.files.quarantine):
         return
     files = replica.files
     await host.blocking.run(files.accept_loss)
     replica = host.find(shard)
-    if replica is None or replica.files is not files or not files.quarantine:  # replaced, or accepted twice
+    # The replica was replaced, or a concurrent call has accepted the loss.
+    if replica is None or replica.files is not files or not files.quarantine:
         return
     files.quarantine = ""
     files.tell(f"an operator has accepted this loss: {reason}")
@@ -68,6 +70,6 @@ async def accept_loss(host: Host, shard: ShardId) -> None:
 
 
 def _announce(host: Host, replica: Replica) -> None:
-    """Renew the affected tenures. That invalidates all copies, read indexes and watches of their shards."""
+    """Restart the affected tenures, which invalidates all copies, read indexes and watches of their shards."""
     replica.group.rouse()  # the reports of sleeping groups are cached
     host.announce(replica)

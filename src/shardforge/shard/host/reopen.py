@@ -1,12 +1,12 @@
-"""Replicas that their disks stopped are opened again, as a restart of the node would, until the disks are well.
+"""Reopens replicas that stopped on a disk error, as a node restart would, and retries until the disk recovers.
 
-RocksDB takes no more writes after a failure in the background, such as a flush for which the process had too many files
-open, until it is opened again. The log has all that was lost with it. After a failed write or sync of the log nobody
-knows what the disk has of its last entries, none of which was acknowledged. Opening the log finds out: what was synced
-before must be whole, and what follows is written and synced again, or cut.
+After a background failure, such as a flush that hit the open-file limit, RocksDB rejects writes until it is reopened.
+The Raft log still has everything that the engine lost. After a failed write or sync of the log, the on-disk state of
+its last entries is unknown, but none of them was acknowledged. Opening the log resolves this: previously synced data
+must be intact, and the rest is either rewritten and synced or truncated.
 
-A replica whose disk stays ill counts as damaged after the last attempt: another one takes its place
-(`node.controller.replacement`). The only copy is tried for ever.
+If the disk still fails after the last attempt, the replica is treated as corrupt and is replaced
+(`node.controller.replacement`). A shard's only replica is retried indefinitely.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 
 PAUSES = (1.0, 5.0, 10.0, 20.0, 30.0)
-"""The pause before each attempt. Together they are about as long as others wait for a node that is gone."""
+"""The delay before each attempt. Their sum is about as long as the cluster waits for a missing node."""
 DISK_FULL = "53100"
 FORGIVEN_SECONDS = 600.0
-"""The count of attempts restarts after this long without a failure."""
+"""The attempt count is reset after this long without a failure."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class Reopener:
-    """Decides when the stopped replicas of one node are opened again."""
+    """Schedules the reopening of a node's stopped replicas."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Reopener:
         reopen: Callable[[Replica], Awaitable[None]],
         give_up: Callable[[Replica, DamageError], None],
     ) -> None:
-        """`give_up` is called for a replica that will not be tried again, so that another one takes its place."""
+        """`give_up` is called for a replica that will not be retried, so that it gets replaced."""
         self._clock = clock
         self._reopen = reopen
         self._give_up = give_up
@@ -50,11 +50,11 @@ class Reopener:
         self._tasks = tasks
 
     def consider(self, replica: Replica, error: Exception) -> None:
-        """Open a replica that has just stopped again after a pause, if that may help against the error."""
+        """Schedule a replica that just stopped to be reopened after a delay, if that may resolve the error."""
         if isinstance(error, OSError):
             error = failure(error, "write data")
         if not isinstance(error, StorageError):
-            return  # a bug would only happen again
+            return  # a bug would just recur
         now = self._clock.monotonic_ns() / 1e9
         attempts = [at for at in self._attempts.get(replica.id, ()) if now - at < FORGIVEN_SECONDS]
         self._attempts[replica.id] = attempts
@@ -65,7 +65,7 @@ class Reopener:
                 self._give_up(replica, error)
             if not replica.group.only_copy or (attempts and replica.id != META_SHARD):
                 return
-            pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # the only copy is opened with what is left of it
+            pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # the only replica is reopened and salvaged
             attempts.append(now)
         elif len(attempts) >= len(PAUSES) and not replica.group.only_copy:
             self._give_up(replica, DamageError(f"the disk took no writes for long: {error.message}"))

@@ -1,7 +1,7 @@
-"""Reads everything that a node has, slowly and again and again, so that damage is found while other nodes are whole.
+"""Continuously reads all of a node's files at a low rate, to detect corruption while other replicas are intact.
 
-A file is read as it is first, on a thread that holds nothing; then its checksums are compared, from the system's cache.
-Nothing here says what is damaged: the engine and the log remember what they could not read.
+Each file is first read raw, on a thread that blocks nothing else. Its checksums are then verified from the page cache.
+The scrub does not report corruption itself: the engine and the log record the reads that failed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.shard.replica.replica import Replica
 WEEK_SECONDS = 7 * 86_400
 PIECE_BYTES = 1 << 20
 PAUSE_SECONDS_MAX = 600.0
-"""The longest pause after a piece, however little there is to read."""
+"""The longest pause after each piece, however little data the node has."""
 REST_SECONDS = 5.0
 """The pause before each round."""
 
@@ -37,9 +37,9 @@ class Scrub:
         randomness: random.Random,
         rate: float,
     ) -> None:
-        """`rate` is in bytes a second. With 0, the rate is chosen so that everything is read once a week."""
+        """`rate` is in bytes per second. If it is 0, the rate is chosen so that everything is read once a week."""
         self.bytes = 0
-        """The bytes that were read so far."""
+        """The total number of bytes read."""
         self._replicas = replicas
         self._clock = clock
         self._blocking = blocking
@@ -47,21 +47,21 @@ class Scrub:
         self._rate = rate
 
     def job(self) -> Job:
-        """The job that reads."""
+        """Return the background job that runs the scrub."""
         return Job("scrub", Lifetime.PROCESS, self.run, REST_SECONDS)
 
     async def run(self) -> None:
-        """Read all replicas, in another order each time: a node that restarts often reads everything too."""
+        """Read all replicas in random order, so that even a node that restarts often eventually reads everything."""
         replicas = list(self._replicas())
         self._random.shuffle(replicas)
         for replica in replicas:
             try:
                 await self._read(replica)
-            except (DatabaseError, OSError) as error:  # damage is remembered where it was met
+            except (DatabaseError, OSError) as error:  # the engine or the log has recorded any corruption
                 log.debug("shard %d was not read to its end: %s", replica.id, error)
 
     async def _read(self, replica: Replica) -> None:
-        pace = self._pace()  # once, because it asks every replica
+        pace = self._pace()  # computed once, because it sums the sizes of all replicas
         for check in replica.machine.checks():
             more = True
             while more and replica.failure is None and replica.damage is None:

@@ -1,4 +1,4 @@
-"""Answers other nodes that fetch the state of a replica here: one that a snapshot has announced, or the present one."""
+"""Serves replica state to other nodes: either a snapshot that Raft has announced, or the current state."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from shardforge.shard.snapshot.transfer import (
 
 
 class States:
-    """Serves the states of one node's replicas."""
+    """Handles the snapshot transfer requests for one node's replicas."""
 
     def __init__(
         self, network: Network, clock: Clock, find: Callable[[ShardId], Replica | None], counters: SnapshotCounters

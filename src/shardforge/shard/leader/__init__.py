@@ -1,57 +1,59 @@
-"""The leader of a shard holds its row locks and running commits, and does all work on its rows.
+"""Implements the shard leader, which holds the shard's row locks and pending commits and serves its calls.
 
-A `Leader` is one *tenure* of one replica. It begins with nothing in memory, finds the shard's intents, and asks every
-process for its locks. It ends with the Raft term, a split or a merge. Every call names the tenure, so a late message
-dies with it. `shard/calls/` has the calls. A module's `HANDLERS` pairs them with the functions that answer them.
+A `Leader` is one *tenure*: a period in which one replica leads with one lock table. It starts with no in-memory state,
+recovers the shard's intents, and asks every process for its locks. It ends with the Raft term, a split or a merge.
+Every call names its tenure, so a delayed call is rejected by later tenures. The calls are defined in `shard/calls/`,
+and each module's `HANDLERS` maps them to their handlers.
 
-A tenure, and the ways to it:
+Tenures and their entry points:
 
-    service          begins and ends the tenures of a node
-    leader           holds the memory of one tenure, admits its calls, and proposes its commands
-    recovery         finds the intents and receipts of earlier tenures
+    service          starts and ends the tenures of a node
+    leader           holds one tenure's in-memory state, admits its calls, and proposes its commands
+    recovery         recovers the intents and receipts of earlier tenures
     reclaim          asks every process for its locks (rule R6)
-    inbox            takes the calls of other nodes
-    local            lets transactions of the same process take short steps without a call
-    request_rate     measures the shard's load; work_sample shows where it lies
+    inbox            receives calls from other nodes
+    local            serves non-blocking operations of transactions in the same process, without a call
+    request_rate     measures the shard's load; work_sample samples its distribution over keys
 
 Reads:
 
-    reads            reads keys and spans, and waits for pending commits (rule R2)
-    stored           reads the engine as it is, for backups and estimates
-    changes          reads what has changed between two timestamps
-    watches          notes the committed keys for change feeds
+    reads            reads keys and spans, waiting for pending commits (rule R2)
+    stored           reads raw engine contents, for backups and estimates
+    changes          reads the changes between two timestamps
+    watches          records committed keys for change feeds
 
 Locks:
 
-    locking          locks rows, and gives them back
-    span_locks       keeps the locks of very large transactions as spans
+    locking          acquires and releases row locks
+    span_locks       holds the span locks of very large transactions
 
 Commits:
 
-    commits          prewrites a commit, and decides it (rules R1 and R5)
-    allocation       gets the timestamps for all commits of a turn (rules R1 and R8)
-    validation       checks a commit's reads and locks (rules R3 and R4)
-    endings          ends a transaction, and frees its locks
-    resolution       turns its intents into versions, or removes them
+    commits          prewrites and decides a commit (rules R1 and R5)
+    allocation       allocates the timestamps for all commits of one group commit (rules R1 and R8)
+    validation       validates a commit's reads and locks (rules R3 and R4)
+    endings          ends a transaction and releases its locks
+    resolution       turns a transaction's intents into versions, or removes them
     span_resolution  does the same for intents that are too many to list
-    read_priority    lets reads go before the steps of both
-    fragments        sends a large value through the log in parts
-    bulk_loads       takes the intents and files of large transactions before COMMIT
-    pauses           holds such work back for a split or a merge
+    read_priority    gives reads priority over intent resolution
+    fragments        replicates a large value in several log entries
+    bulk_loads       accepts the intents and files of large transactions before COMMIT
+    pauses           holds back such work before a split or a merge
 
-Lone changes, which are whole transactions in one call:
+Lone changes, which are single-row transactions that take one call:
 
     lone_changes     computes and commits them in batches
-    lone_waits       lets one wait for a locked row
-    receipts         remembers their answers until the senders have them (rule R5)
+    lone_waits       queues them for locked rows
+    receipts         keeps their results until the senders confirm them (rule R5)
 
-Work in the background:
+Background work:
 
-    orphans          cleans up after lost processes and lost messages
-    garbage          removes the versions that no reader needs
-    sweep            searches a shard's dirty spans for such versions
+    orphans          cleans up after crashed processes and lost messages
+    garbage          removes versions that no reader needs
+    sweep            scans a shard's recently written ("dirty") spans for such versions
     dirt_watch       decides when dirty spans are clean again
 
-Invariant: every call may be repeated. docs/ARCHITECTURE.md has the rules R1 to R9 that the code quotes. The catalog's
-rules R7 and R9 are kept in `sql/`, also for the lone changes and queries that a leader has SQL compute (`SqlHooks`).
+Invariant: every call is safe to retry. The rules R1 to R12 that the code cites are in docs/ARCHITECTURE.md. The catalog
+rules R7 and R9 are enforced in `sql/`, including for the lone changes and queries that a leader evaluates through
+`SqlHooks`.
 """

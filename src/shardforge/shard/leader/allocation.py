@@ -1,4 +1,8 @@
-"""The commits of a turn: all prewrite, and then one allocation gives each its timestamps (rule R1)."""
+"""Allocates timestamps for all commits of a *turn*, which is one round of group commit.
+
+All commits of the turn prewrite first. A single request to the oracle then gets the timestamps for all of them (rule
+R1).
+"""
 
 from __future__ import annotations
 
@@ -17,23 +21,26 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Writer:
-    """Work of a leader that waits for a turn. Its tenure may have ended before each of its steps."""
+    """A commit that takes part in a turn. Its tenure may have ended before any of these methods is called."""
 
     @abstractmethod
     def prewrite(self) -> int:
-        """The turn has begun: prewrite, and return how many timestamps that needs. After 0 nothing follows."""
+        """Prewrite, and return the number of timestamps needed. If that is 0, `stamp` is not called."""
 
     @abstractmethod
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Go on with the timestamps from a place on. The roster is as new as they are (rule R8)."""
+        """Continue with the timestamps starting at index `first`.
+
+        The roster is at least as new as they are (rule R8).
+        """
 
     @abstractmethod
     def fail(self, error: DatabaseError) -> None:
-        """There is no controller, or one of the other steps has raised the error."""
+        """Handle an error: either the controller is unreachable, or `prewrite` or `stamp` raised it."""
 
 
 class Allocation:
-    """The writers of all shards that one process leads."""
+    """Collects the writers of all shards that this process leads, and allocates their timestamps together."""
 
     def __init__(self, oracle: Oracle, turns: Turns) -> None:
         self._oracle = oracle
@@ -42,7 +49,7 @@ class Allocation:
         turns.on_turn = self._prewrite_all
 
     def add(self, writer: Writer) -> None:
-        """Let a writer take part in the next turn."""
+        """Add a writer to the next turn."""
         self._writers.append(writer)
         self._turns.want()
 
@@ -56,7 +63,7 @@ class Allocation:
                 if count:
                     prewritten.append((writer, total))
                     total += count
-            except Exception as error:  # noqa: BLE001 - the others go on
+            except Exception as error:  # noqa: BLE001 - must not affect the other writers
                 _fail(writer, error)
         if total:
             self._oracle.allocate(total, partial(self._stamp_all, prewritten))
@@ -69,7 +76,7 @@ class Allocation:
                 continue
             try:
                 writer.stamp(timestamps, first)
-            except Exception as error:  # noqa: BLE001 - the others go on
+            except Exception as error:  # noqa: BLE001 - must not affect the other writers
                 _fail(writer, error)
         self._turns.release()
 

@@ -1,8 +1,9 @@
-"""The calls of large transactions and loads: intents long before COMMIT, and files (`txn.bulk`).
+"""Handles the calls of large transactions and bulk loads, which send intents and files before COMMIT (`txn.bulk`).
 
-Streamed intents have no pending commits, so no reader sees them or waits for them. Row locks keep writers away.
-Invariant: a key has one intent. An index entry has no lock of its own, so its next writer may come before its last one
-has been told to finish here, and waits (`way_cleared`).
+Streamed intents have no pending commit, so readers neither see them nor wait for them. Row locks exclude other writers.
+
+Invariant: a key has at most one intent. An index entry has no lock of its own, so its next writer may arrive before the
+previous writer's `Finish`. The next writer then waits in `way_cleared`.
 """
 
 from __future__ import annotations
@@ -49,13 +50,16 @@ from shardforge.storage import neighbours
 from shardforge.storage.rocksdb.waits import rate_at
 
 SAMPLED_VERSIONS: Final = 128
-"""So many of the versions in a load's span tell whether the load has replaced any."""
+"""The number of versions sampled in a load's span to detect whether the load replaced any."""
 WAY_SECONDS: Final = 10.0
-"""How long a writer waits for another's undecided commit. Only one that has lost its locks can stay in the way."""
+"""How long a writer waits for another transaction's undecided commit. Only one that lost its locks takes this long."""
 
 
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
-    """Whether no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
+    """Whether no other transaction can still commit the keys.
+
+    With `resolved`, no committed intent may remain either.
+    """
     return not leader.meets_stream(holder.txn, keys) and not _commit_in_way(leader.pending, holder.txn, keys, resolved)
 
 
@@ -65,7 +69,7 @@ def _commit_in_way(pending: Pending, txn: TxnId, keys: Sequence[bytes], resolved
 
 
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
-    """Return when `is_way_clear`. Raises 40001 when that takes long."""
+    """Wait until `is_way_clear` is true. Raises 40001 on timeout."""
     end = leader.now() + WAY_SECONDS
     while True:
         leader.check_holder(holder)
@@ -79,7 +83,7 @@ async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, 
 
 
 async def stream(leader: Leader, call: Stream) -> Granted:
-    """Replicate intents, once no other transaction may commit their keys. A late copy is refused by its step."""
+    """Replicate intents once no other transaction can commit their keys. A late duplicate is rejected by its step."""
     txn, keys = call.txn, [key for key, _ in call.writes]
     holder = leader.holder(txn)
     holder.step = max(holder.step, call.step)
@@ -105,7 +109,7 @@ async def stream(leader: Leader, call: Stream) -> Granted:
         )
     if call.retracted:
         await _logged(leader, Resolve(txn, Timestamp(0), call.retracted), holder)
-        # A copy of the call must not forget the keys of a later step, nor change them under `Finish`.
+        # A duplicate call must not remove keys that a later step has streamed, or modify them during `Finish`.
         if holder.stream_step == call.step and leader.holders.get(txn) is holder:
             for key in call.retracted:
                 holder.streamed.pop(key)
@@ -113,7 +117,7 @@ async def stream(leader: Leader, call: Stream) -> Granted:
 
 
 def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]:
-    """Like `Leader.log`, for a statement that may be cancelled."""
+    """Like `Leader.log`, but safe to cancel."""
     holder.busy += 1
     applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -130,7 +134,10 @@ def _logged(leader: Leader, command: Command, holder: Holder) -> Awaitable[None]
 
 
 async def prewrite_large(leader: Leader, holder: Holder, call: Prewrite) -> Done:
-    """Prewrite what was streamed or loaded, letting others run. With neither, it only keeps timestamps open."""
+    """Prewrite the streamed and loaded keys, yielding as needed.
+
+    If there are none, the pending commit only holds back the closed timestamp.
+    """
     await load_admitted(leader, holder.txn)
     await leader.idle(holder.txn)
     leader.check_holder(holder)
@@ -157,7 +164,7 @@ async def prewrite_large(leader: Leader, holder: Holder, call: Prewrite) -> Done
 
 
 def _large_commit(holder: Holder) -> PendingCommit:
-    """A pending commit of many keys that no scan has to sort. It yields."""
+    """Build the pending commit of a large transaction, presorted so that scans need not sort it. May yield."""
     if holder.written is not None:
         holder.written.add(holder.streamed or ())
     keys = sorted_keys((holder.streamed or ()) if holder.written is None else ())
@@ -166,12 +173,12 @@ def _large_commit(holder: Holder) -> PendingCommit:
     if holder.loaded is not None:
         commit.keys = Pile(chain(each(keys), each(holder.loaded)))
         commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
-    commit.footprint()  # its later users cannot yield
+    commit.footprint()  # computed now, because later callers cannot yield
     return commit
 
 
 async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
-    """Go back to streaming, once the transaction's commands are applied. Raises 40001 if it is ending."""
+    """Return a transaction to the streaming state once its commands are applied. Raises 40001 if it is ending."""
     holder = leader.holder(call.txn)
     await leader.idle(call.txn)
     leader.check_holder(holder)
@@ -196,8 +203,9 @@ async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
 
 
 async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommit) -> None:
-    """Take the pending commit off the intents of a transaction that has no timestamp, letting others run."""
-    found = commit.intents if holder.streamed is None else ()  # a new leader knows them only by the pending commit
+    """Remove the pending commit of a transaction that has no timestamp yet, but keep its intents. May yield."""
+    # A new leader knows the intents only through the pending commit.
+    found = commit.intents if holder.streamed is None else ()
     holder.written = commit.spans
     streamed = holder.streamed = holder.streamed or KeyTable()
     leader.streams[holder.txn] = holder
@@ -209,7 +217,7 @@ async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommi
 
 
 def _present_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, int]:
-    """The timestamps of some keys that a load may replace: the first ones of its span, and its last one."""
+    """Sample the timestamps of keys that a load may overwrite: the first keys in its span, and its last key."""
     ends = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes]
     if not ends:
         return {}
@@ -218,10 +226,10 @@ def _present_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, i
 
 
 async def _note_repetition(leader: Leader, command: Ingest | Commit, before: dict[bytes, int]) -> None:
-    """Have a load swept if it has brought keys again, as it does after a change of leader.
+    """Schedule a sweep if a load overwrote existing keys, as when it is retried after a leader change.
 
-    Other loads replace nothing, even where they lie between older keys, as the runs of an index do.
-    If the tenure ends before the span is dirty, the call fails, and the load comes once more.
+    Other loads overwrite nothing, even if their keys interleave with older ones, as the sorted runs of an index do. If
+    the tenure ends before the span is marked dirty, the call fails and the load is retried again.
     """
     leader.check()
     if any(leader.changed_at(key) > timestamp for key, timestamp in before.items()):
@@ -232,7 +240,7 @@ async def _note_repetition(leader: Leader, command: Ingest | Commit, before: dic
 
 
 def _is_name_taken(leader: Leader, txn: TxnId, name: bytes) -> bool:
-    """Whether another transaction is sending a file of that name, as when a restore's page comes to two nodes."""
+    """Whether another transaction is sending a file with this name, as when two nodes restore the same page."""
     return any(
         other.sending == name and other.txn != txn and name not in other.linked and other.txn in leader.pending.commits
         for other in leader.streams.values()
@@ -240,10 +248,10 @@ def _is_name_taken(leader: Leader, txn: TxnId, name: bytes) -> bool:
 
 
 async def order(leader: Leader, call: Order) -> Done:
-    """Return when a command is applied. A `Clear` first waits for the pending commits in its spans."""
+    """Propose a command and wait until it is applied. A `Clear` first waits for the pending commits in its spans."""
     command: Any = call.command
     if isinstance(command, Clear):
-        for start, end in command.spans:  # a commit that is resolved later would leave rows behind
+        for start, end in command.spans:  # a commit that is resolved afterwards would leave rows behind
             while commits := leader.pending.visible_in(start, end, INFINITY):
                 await leader.wait_for(commits[0])
     leader.check()
@@ -254,10 +262,10 @@ async def order(leader: Leader, call: Order) -> Done:
         if commit is None or commit.ending or call.txn not in leader.holders or call.step < holder.step:
             raise lost_locks()
         if isinstance(command, (Piece, Ingest)) and command.first in holder.linked:
-            return DONE  # a late copy of a piece would stay for ever, and a second Ingest would lack the others
+            return DONE  # a late duplicate piece would never be removed, and a second Ingest would find no pieces
         if isinstance(command, (Piece, Ingest)):
             if _is_name_taken(leader, call.txn, command.first):
-                raise serialization_failure()  # the pieces of both would be linked as one file
+                raise serialization_failure()  # the pieces of both would be ingested as one file
             holder.sending = command.first
         if isinstance(command, Ingest):
             holder.linked = (*holder.linked, command.first)
@@ -271,7 +279,7 @@ async def order(leader: Leader, call: Order) -> Done:
         raise
     if present:
         await _note_repetition(leader, command, present)
-    if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
+    if isinstance(command, Piece):  # throttle only the load for compactions, not the shard's other writers
         await unpatched.sleep(len(command.data) / rate_at(leader.machine.figure("level0_files")))
     return DONE
 

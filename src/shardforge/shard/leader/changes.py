@@ -1,7 +1,7 @@
-"""The calls that ask a shard what has changed between two timestamps. All read by `storage/changes.py`.
+"""Handles the calls that read a shard's changes between two timestamps, using `storage/changes.py`.
 
-A list of versions is refused where deletions may be forgotten. A backup also reads the deletions that are remembered
-for it, so its protected timestamp decides instead (`txn/feeds/history.py`).
+A request to list versions is rejected if deletions in its range may have been garbage-collected. A backup also reads
+the deletions that are retained for it, so it relies on its protected timestamp instead (`txn/feeds/history.py`).
 """
 
 from __future__ import annotations
@@ -27,10 +27,13 @@ from shardforge.storage.changes import ChangeReader
 
 READERS_MAX: Final = limits.declare(__name__, "READERS_MAX", 8, small=1)
 READER_SECONDS: Final = limits.declare(__name__, "READER_SECONDS", 10.0, small=0.01)
-"""An unused reader is kept so long. It holds the keys of the notes, which a hashed table needs in many calls."""
+"""How long an unused reader is cached.
+
+It holds the keys from the change notes, which a hashed table needs repeatedly.
+"""
 _SAMPLED_VERSIONS: Final = 4096
 _RESERVED_US: Final = 60_000_000
-"""No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
+"""No stored version is this far ahead of the oracle. A load reserves a timestamp only a few seconds ahead."""
 
 
 async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
@@ -50,7 +53,7 @@ def _check_kept(leader: Leader, after: Timestamp) -> None:
 
 
 async def read_changed_portion(leader: Leader, call: ReadChangedPortion) -> Portion:
-    """Read the pairs of the keys that may have changed."""
+    """Read the key-value pairs of the keys that may have changed."""
     pairs, more = await _read(leader, call, lambda one: mvcc.portion(one.pairs(call.start, call.end), call.count_max))
     return Portion(pairs, more)
 
@@ -59,20 +62,20 @@ async def _read[T](leader: Leader, call: VersionsIn | ReadChangedPortion, read: 
     try:
         found = await run_preemptible(read, await _reader(leader, call.after, call.until))
     except StorageError:
-        leader.check()  # if the replica has left, the caller asks the next leader
+        leader.check()  # if the replica was removed, the caller retries at the next leader
         raise
-    leader.check()  # a split may have taken keys away
+    leader.check()  # a split may have moved keys to another shard
     return found
 
 
 async def _reader(leader: Leader, after: Timestamp, until: Timestamp) -> ChangeReader:
-    """Return a reader that knows of all applied commits up to `until`."""
+    """Return a reader that covers all applied commits up to `until`."""
     async with leader.reading_notes:
         leader.check()
         readers, notes = leader.change_readers, leader.machine.notes
         question = after, until, leader.closed_below(until)  # after a merge, the caller may have closed only one half
         if question not in readers:
-            if notes.lacks_floor():  # an earlier release has written the data
+            if notes.lacks_floor():  # the data was written by an earlier release
                 notes.bound(await leader.oracle.next() + _RESERVED_US)
             if len(readers) >= READERS_MAX:
                 del readers[next(iter(readers))]
@@ -91,25 +94,25 @@ async def _forget(leader: Leader, question: tuple[int, ...]) -> None:
 
 
 async def ask_mark(leader: Leader, call: AskMark) -> Marked:
-    """Give a mark that lies behind all commits of some spans up to a timestamp."""
+    """Return a mark that follows all commits to the call's spans up to its timestamp."""
     await close(leader, Close(call.timestamp, wait=True, spans=call.spans))
     leader.check()
     return Marked(terms.mark_of(leader.engine, leader.machine.state))
 
 
 async def check_mark(leader: Leader, call: CheckMark) -> Done:
-    """Raise 72000 unless the shard has passed through a mark, and has all later changes of some spans."""
+    """Raise 72000 unless the shard's history includes the mark and all later changes to the spans are retained."""
     _check_kept(leader, call.timestamp)
     if not terms.has_passed(leader.engine, leader.machine.state, call.mark):
         raise too_old()
-    # A purge leaves no deletions behind, and a standby or a restore may use the same keys again.
+    # A purge leaves no tombstones, and a standby or a restore may reuse the same keys.
     if call.timestamp < leader.machine.gc_threshold and not await run_preemptible(_has_outlived_purges, leader, call):
         raise too_old()
     return DONE
 
 
 def _has_outlived_purges(leader: Leader, call: CheckMark) -> bool:
-    """Whether a version from before the timestamp is found. A purge of these spans would have left none. It yields."""
+    """Whether a version from before the timestamp exists, which proves that the spans were not purged. May yield."""
     for start, end in call.spans:
         leader.check()
         first = islice(leader.engine.keys(*mvcc.versions_of(start, end)), _SAMPLED_VERSIONS)

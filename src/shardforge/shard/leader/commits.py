@@ -1,19 +1,22 @@
-"""A leader's side of COMMIT, up to the decision. `txn/commit.py` is the caller's side, and `endings` does the rest.
+"""Implements the leader's side of COMMIT, up to the decision.
 
-A transaction that has written in one shard sends `OnePhaseCommit`. The leader prewrites its keys, allocates a
-timestamp, checks its reads, and proposes one entry with the new versions.
+`txn/commit.py` is the caller's side, and `endings` handles what follows the decision.
 
-A transaction that has written in several shards first sends `Prewrite` to each of them. Then it sends `Decide` to the
-shard of its anchor, whose entry holds the commit record. Whoever has missed the outcome asks there by `Inquire` or
-`Settle` (rule R5).
+A transaction that wrote to one shard sends `OnePhaseCommit`. The leader prewrites its keys, allocates a timestamp,
+validates its reads, and proposes one entry with the new versions.
 
-To *prewrite* keys is to add a pending commit for them, which makes their readers wait (rule R2). The calls that arrive
-together prewrite in the next turn, and share one allocation of timestamps (`allocation`). They go on by callbacks.
-A call gets a task only if it must wait for another commit, has many reads to check, or has failed in the log.
+A transaction that wrote to several shards first sends `Prewrite` to each of them. It then sends `Decide` to the shard
+of its anchor, which writes the commit record. A process or leader that missed the outcome asks that shard with
+`Inquire` or `Settle` (rule R5).
+
+To *prewrite* keys is to add a pending commit for them, which makes their readers wait (rule R2). Calls that arrive
+together prewrite in the next round of group commit (a *turn*), and share one timestamp allocation (`allocation`). They
+continue through callbacks. A call gets a task only if it must wait for another commit, has many reads to validate, or
+its log entry failed.
 
 Invariant: from before a commit's timestamp is allocated until its outcome is in the engine, every written key has a
-pending commit or an intent (rule R1). The anchor's pending commit is only in memory, so only the tenure that has made
-it may decide.
+pending commit or an intent (rule R1). The anchor's pending commit exists only in memory, so only the tenure that
+created it may decide the commit.
 """
 
 from __future__ import annotations
@@ -39,43 +42,43 @@ from shardforge.shard.state.parcels import fit_a_parcel
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
-# Compiled code looks the members of these enumerations up at each use.
+# Cached, because compiled code looks up an enum member on every use.
 _APPLIED: Final = Outcome.APPLIED
 _PREWRITTEN: Final = Phase.PREWRITTEN
 
 
 class _CommitCall[A: Answer](Writer):
-    """The state and the steps that `Prewrite` and the deciding calls share, from a call's arrival to its answer."""
+    """Base class for a `Prewrite` or a deciding call in progress, from its arrival to its response."""
 
     def __init__(self, leader: Leader, call: TxnCall[A], lock_epoch: Timestamp, answer: Later[A]) -> None:
         self.leader = leader
         self._answer = answer
         self._original_call = call
-        """The leader runs this call again from its beginning if a step meets damaged files."""
+        """The leader retries this call from the start if a step encounters corrupt files."""
         self._holder = leader.holder(call.txn)
         self._lock_epoch = lock_epoch
         self._has_waited = False
         """Whether one of the call's steps has needed a task."""
 
     def join_turn(self) -> Later[A]:
-        """Have `prewrite` called in the next turn, and return the call's future answer."""
+        """Schedule `prewrite` for the next turn, and return the call's future answer."""
         self.leader.allocation.add(self)
         return self._answer
 
     def fail(self, error: DatabaseError) -> None:
-        """Answer the call with an error. A pending commit that it has added stays until the caller sends `Finish`."""
+        """Fail the call. Any pending commit that it added remains until the caller sends `Finish`."""
         self._answer.settle(error)
 
     def _check_still_valid(self) -> None:
-        """Raise MovedError if the tenure is over, and 40001 if the transaction or its locks are (rules R4 and R8)."""
+        """Raise MovedError if the tenure has ended, or 40001 if the transaction ended or lost its locks (R4, R8)."""
         self.leader.check_holder(self._holder)
         check_locks(self.leader, self._holder.txn, self._lock_epoch)
 
     def _try_prewrite(self, writes: Sequence[KeyValue]) -> PendingCommit | None:
-        """Prewrite the keys of the writes, and return the transaction's pending commit.
+        """Prewrite the written keys, and return the transaction's pending commit.
 
-        Return None if another transaction may still commit one of the keys, or if an earlier command of this one is
-        under way. A task then waits for that to end, and lets the call join a later turn.
+        Return None if another transaction may still commit one of the keys, or if an earlier command of this
+        transaction is in flight. A task then waits for that to end, and retries the call in a later turn.
         """
         leader, holder, pending = self.leader, self._holder, self.leader.pending
         keys = [key for key, _ in writes]
@@ -94,13 +97,13 @@ class _CommitCall[A: Answer](Writer):
         elif commit.ending:
             raise lost_locks()
         elif commit.phase is Phase.PREPARED and commit.values is None:
-            # This tenure has found the intents of an earlier attempt, and keeps their pending commit with its floor.
-            # If the shard was merged since, the transaction has further keys here.
+            # This tenure recovered the intents of an earlier attempt, and keeps their pending commit and its floor. If
+            # the shard has been merged since, the transaction has additional keys here.
             pending.widen(commit, [key for key in keys if pending.by_key.get(key) is not commit])
         return commit
 
     async def _retry_when_clear(self, keys: list[bytes]) -> None:
-        """Wait until nothing keeps the keys from being prewritten, and try again in the next turn."""
+        """Wait until the keys can be prewritten, and retry in the next turn."""
         await self.leader.idle(self._holder.txn)
         await way_cleared(self.leader, self._holder, keys, resolved=False)
         self.join_turn()
@@ -108,14 +111,14 @@ class _CommitCall[A: Answer](Writer):
     def _in_task(self, step: Callable[[], Awaitable[None]]) -> None:
         """Run a step that has to wait in a task.
 
-        From now on the caller gets its answer from that task, and the later steps answer the task. So the task can run
-        the whole call again after a repair, if the step meets damaged files.
+        From now on, later steps deliver their answer to that task, which forwards it to the caller. This lets the task
+        retry the whole call after a repair if the step encounters corrupt files.
         """
         to_caller, self._answer, self._has_waited = self._answer, Later(), True
         self.leader.resume(self._original_call, to_caller, self._answer_after(step, self._answer))
 
     async def _answer_after(self, step: Callable[[], Awaitable[None]], answer: Later[A]) -> A:
-        """Run the step, and return the answer that it or a later step gives. `Leader.resume` deals with damage."""
+        """Run the step, and return the answer that it or a later step produces. `Leader.resume` handles corruption."""
         try:
             await step()
         except DamageError, EngineClosedError:
@@ -131,8 +134,8 @@ class _CommitCall[A: Answer](Writer):
 def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
     """Prewrite a transaction's keys in this shard, and allocate a timestamp if the call asks for one.
 
-    Every shard but the anchor's also replicates the writes as intents, because these must outlive its leader.
-    A call without writes comes from a large transaction, which has sent its rows ahead (`bulk_loads`).
+    Every shard except the anchor's also replicates the writes as intents, so that they survive a leader change. A call
+    without writes comes from a large transaction that has already sent its rows (`bulk_loads`).
     """
     if call.writes:
         return _Prewriting(leader, call).join_turn()
@@ -143,24 +146,24 @@ def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
 
 
 class _Prewriting(_CommitCall[Done | Prewritten]):
-    """A `Prewrite` under way. Its intents are replicated while its timestamp is allocated, and it waits for both."""
+    """A `Prewrite` in progress. It replicates its intents and allocates its timestamp concurrently."""
 
     def __init__(self, leader: Leader, call: Prewrite) -> None:
         super().__init__(leader, call, call.lock_epoch, Later())
         self._call = call
         self._result: Done | Prewritten | None = None if call.allocates else DONE
-        """The answer, or None while the timestamp for it is missing."""
+        """The answer, or None while the timestamp allocation is outstanding."""
         self._replicating = False
-        """Whether the intents are on their way through the log."""
+        """Whether the intents have been proposed but not yet applied."""
 
     def prewrite(self) -> int:
-        """Prewrite the keys, and propose the intents unless the anchor is here or they are replicated already."""
+        """Prewrite the keys, and propose the intents unless the anchor is here or they are already replicated."""
         leader, call = self.leader, self._call
         self._holder.rewrites = call.rewrites
         commit = self._try_prewrite(call.writes)
         if commit is None:
             return 0
-        is_first = commit.phase is _PREWRITTEN  # else an earlier tenure may have left single intents
+        is_first = commit.phase is _PREWRITTEN  # otherwise an earlier tenure may have left per-key intents
         if is_first and call.anchor not in leader.descriptor.span:
             commit.prepare(call.anchor)
         if commit.phase is Phase.PREPARED and commit.values is None:
@@ -173,7 +176,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         return 1 if call.allocates else 0
 
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Take the timestamp. The roster has come with it, and may show that the caller is dead (rule R8)."""
+        """Record the timestamp. The roster that came with it may show that the caller is dead (rule R8)."""
         self._check_still_valid()
         self._result = Prewritten(timestamps[first])
         self._answer_if_ready()
@@ -183,7 +186,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
             self._answer.settle(self._result)
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        """Act on the outcome of the intents' entry. Their values stay in memory, so nobody has to read them back."""
+        """Handle the outcome of the intents' entry. Their values are cached, so that they need not be read back."""
         leader = self.leader
         self._holder.busy -= 1
         leader.changed.send()
@@ -201,9 +204,10 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
 
 
 def decide(leader: Leader, call: OnePhaseCommit | Decide) -> Handled[Decided]:
-    """Commit a transaction, and answer when its entry is applied.
+    """Commit a transaction, and respond when its entry is applied.
 
-    If the call may be a repetition, an earlier copy may have decided already. Its commit record is then the answer.
+    If the call may be a retry, an earlier attempt may already have decided the commit. The commit record then
+    determines the answer.
     """
     if leader.expects_late_calls(call.txn):
         return _decide_unless_decided(leader, call)
@@ -216,12 +220,12 @@ async def _decide_unless_decided(leader: Leader, call: OnePhaseCommit | Decide) 
 
 
 class Decision(_CommitCall[Decided]):
-    """A `OnePhaseCommit` or a `Decide` under way. Its entry commits the transaction, even if the caller has gone."""
+    """A `OnePhaseCommit` or `Decide` in progress. Its entry commits the transaction even if the caller is gone."""
 
     def __init__(self, leader: Leader, call: OnePhaseCommit | Decide, local: LocalDecision | None = None) -> None:
-        """A caller in the leader's own process passes `local`, and gets its answer there.
+        """A caller in the leader's own process passes `local`, and receives its answer there.
 
-        No message to such a caller can be lost. So its commit needs no record, unless a step has to wait.
+        Such an answer cannot be lost, so the commit needs no commit record unless a step has to wait.
         """
         super().__init__(leader, call, call.lock_epoch, Later() if local is None else local)
         self._call = call
@@ -229,7 +233,7 @@ class Decision(_CommitCall[Decided]):
         self._timestamp = Timestamp(0)
 
     def prewrite(self) -> int:
-        """Prewrite the keys of a `OnePhaseCommit`. A `Decide` is prewritten and has its timestamp, so it goes on."""
+        """Prewrite the keys of a `OnePhaseCommit`. A `Decide` already has its timestamp, so it proceeds to `stamp`."""
         call = self._call
         if isinstance(call, OnePhaseCommit):
             self._holder.rewrites = call.rewrites
@@ -238,29 +242,33 @@ class Decision(_CommitCall[Decided]):
         return 0
 
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Take the commit timestamp, check the transaction's reads (rule R3), and propose its entry."""
+        """Set the commit timestamp, validate the transaction's reads (rule R3), and propose its entry."""
         commit, reads = self._standing_commit(), self._call.reads
         self._timestamp = timestamps[first]
-        # A scan without a snapshot does not wait for a commit above the last timestamp that its process has heard of
-        # (rule R2). So the process must hear of this timestamp before the pending commit shows it.
-        # A commit with intents here shows only its floor until `Finish`, because its timestamp may be a reserved one.
+        # A scan without a snapshot does not wait for a commit above the last timestamp that its process has seen (rule
+        # R2). So the oracle must learn this timestamp before the pending commit exposes it. A commit with intents in
+        # this shard exposes only its floor until `Finish`, because its timestamp may be a reserved one.
         if commit.phase is _PREWRITTEN:
             self.leader.oracle.hear(self._timestamp)
             commit.timestamp = self._timestamp
         if reads is None or try_check_reads(self.leader, commit.txn, reads, self._timestamp):
             self._propose(commit)
         else:
-            # The check has taken long, or has found a conflict. That may be a later commit of this turn, which has no
-            # timestamp yet. When the task checks again, that commit has a later timestamp and is no conflict.
+            # Validation took too long or found a conflict. The conflict may be a later commit of this turn that has no
+            # timestamp yet. By the time the task validates again, that commit has a later timestamp and does not
+            # conflict.
             self._in_task(partial(self._check_slowly, reads))
 
     async def _check_slowly(self, reads: Reads) -> None:
-        """Check the reads while other tasks run, and propose the entry. Raises 40001 if a read row has changed."""
+        """Validate the reads, yielding as needed, and propose the entry.
+
+        Raises 40001 if a row that was read changed.
+        """
         await check_reads(self.leader, self._holder.txn, reads, self._timestamp)
         self._propose(self._standing_commit())
 
     def fail(self, error: DatabaseError) -> None:
-        """Answer with an error. After a refusal the client is told of an abort, so no copy of the call may commit."""
+        """Fail the call. A rejection is reported to the client as an abort, so no duplicate of the call may commit."""
         if isinstance(error, (TransactionError, StorageError)):
             self._holder.refusal = error
         self._answer.settle(error)
@@ -274,7 +282,7 @@ class Decision(_CommitCall[Decided]):
         return commit
 
     def _propose(self, commit: PendingCommit) -> None:
-        """Propose the entry that commits the transaction. It holds this shard's writes, unless they are intents."""
+        """Propose the entry that commits the transaction. It contains this shard's writes, unless they are intents."""
         leader, holder, timestamp = self.leader, self._holder, self._timestamp
         holder.busy += 1
         if self._local is not None and not self._has_waited:
@@ -286,20 +294,20 @@ class Decision(_CommitCall[Decided]):
             leader.propose(record, self._on_outcome, self._answer_early if self._call.early else None)
 
     def _answer_early(self) -> None:
-        """Answer as soon as the leader alone has the entry on disk. This is asynchronous replication."""
+        """Respond as soon as the entry is durable on the leader alone (asynchronous replication)."""
         self._answer.settle(Decided(self._timestamp, final=False))
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        """Act on the outcome of the entry, and answer.
+        """Handle the outcome of the entry, and respond.
 
-        If the entry held the writes, the transaction is over in this shard, and its locks are released here. That saves
-        the caller a `Finish`. Very many locks are left to `Finish`, which releases them in portions.
+        If the entry contained the writes, the transaction is complete in this shard, and releasing its locks here saves
+        the caller a `Finish`. A very large number of locks is left to `Finish`, which releases them in batches.
         """
         leader, holder = self.leader, self._holder
         holder.busy -= 1
         commit = None if leader.over else leader.pending.commits.get(holder.txn)
         if outcome is Outcome.UNKNOWN:
-            leader.renew()  # the entry may still be applied, and only the next tenure can tell
+            leader.renew()  # the entry may still be applied; only the next tenure can find out
         elif commit is not None and commit.phase is _PREWRITTEN:
             if outcome is _APPLIED:
                 announce(leader, holder, commit)
@@ -317,7 +325,7 @@ class Decision(_CommitCall[Decided]):
             self._in_task(partial(self._answer_by_record, outcome))
 
     async def _answer_by_record(self, outcome: Outcome) -> None:
-        """Answer after the log has not taken the commit record. If another record was there first, that one counts."""
+        """Respond after the commit record was not applied. If another record was written first, that record decides."""
         known = await _recorded_decision(self.leader, self._holder.txn, self._call.anchor)
         if known is None:
             raise self.leader.failure(outcome)
@@ -325,28 +333,28 @@ class Decision(_CommitCall[Decided]):
 
 
 async def _recorded_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decided | None:
-    """Return the decision in the transaction's record, if it has one. Its entries under way are awaited first."""
+    """Wait for the transaction's in-flight entries, then return the decision in its commit record, if it has one."""
     await leader.idle(txn)
     record = record_of(leader.engine, anchor, txn)
     if record is not None and txn in leader.repeated:
-        leader.ended.add(txn)  # a late copy of the call must be refused, even after the record is removed
+        leader.ended.add(txn)  # a late duplicate must be rejected even after the record is removed
     return None if record is None else Decided(record.timestamp)
 
 
 async def inquire(leader: Leader, call: Inquire | Settle) -> Decided:
-    """Tell the caller what has become of a commit (rule R5).
+    """Return the outcome of a commit (rule R5).
 
-    If the transaction has no record and the caller wants a final answer, the leader proposes the record "aborted".
-    A commit record may still overtake that one. The log keeps the first of the two, so the record is read again.
+    If the transaction has no record and the caller needs a final answer, the leader proposes an abort record. A commit
+    record may still reach the log before it. The first of the two wins, so the record is read again afterwards.
     """
     txn, anchor = call.txn, call.anchor
     aborts = isinstance(call, Settle) or call.abort
     if aborts:
-        leader.repeated.add(txn)  # its deciding call may still arrive, and must look for the record then
+        leader.repeated.add(txn)  # its deciding call may still arrive, and must then check for a record
     known = await _recorded_decision(leader, txn, anchor)
     if known is None and aborts:
         outcome = await leader.ordered(AbortRecord(txn, anchor))
-        leader.has_strays = True  # no process will remove this record
+        leader.has_strays = True  # no process is responsible for removing this record
         known = await _recorded_decision(leader, txn, anchor)
         if known is None:
             raise leader.failure(outcome)

@@ -1,7 +1,8 @@
-"""A leader decides when prefixes of its shard are clean again (`shard/state/dirt.py`).
+"""Decides when a shard's dirty key prefixes no longer contain garbage and can be forgotten.
 
-A generation is clean when the garbage of all commits up to its end is collected. The queue and the sweeps tell that.
-A mistake here cannot lose a row: it would leave garbage that no later leader looks for.
+A shard tracks the prefixes of recently written keys in two generations (`shard/state/dirt.py`). A generation is clean
+once the garbage of all its commits has been collected, which the leader determines from its garbage queue and its
+sweeps. A mistake here cannot lose a row. It would only leave garbage that no later leader looks for.
 """
 
 from __future__ import annotations
@@ -16,15 +17,15 @@ if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
 
 BUSY_US = 60_000_000
-"""A shard that is written without a pause begins a generation at this interval, at most."""
+"""The minimum interval between new generations in a shard that is written continuously."""
 
 
 class DirtWatch:
-    """What one tenure knows about the generations of its shard's dirt."""
+    """One tenure's view of the shard's generations of dirty prefixes."""
 
     def __init__(self, leader: Leader, now_us: int) -> None:
         self.swept = Timestamp(0)
-        """A whole sweep has removed the garbage of all commits up to this timestamp."""
+        """A complete sweep has removed the garbage of all commits up to this timestamp."""
         self._leader = leader
         self._older_until = Timestamp(0)
         self._older_is_wide = True
@@ -34,16 +35,19 @@ class DirtWatch:
 
     @property
     def older_until(self) -> Timestamp:
-        """No commit of the older generation is later."""
+        """An upper bound on the commit timestamps of the older generation."""
         return self._older_until or self._leader.tenure
 
     @property
     def is_swept(self) -> bool:
-        """Whether the older generation is clean, whatever later commits have left."""
+        """Whether the older generation is clean, regardless of garbage from later commits."""
         return not self._leader.machine.dirt.older or self.older_until <= self.swept
 
     def is_due(self, now_us: int) -> bool:
-        """Whether a new generation is worth an entry. A few single keys are not, as their sweep costs nothing."""
+        """Whether starting a new generation is worth a log entry.
+
+        It is not for a few keys, which are cheap to sweep.
+        """
         leader = self._leader
         dirt, applied = leader.machine.dirt, leader.machine.applied
         is_idle, self._applied = self._applied == applied, applied
@@ -62,6 +66,6 @@ class DirtWatch:
     def _aged(self, follows: int, was_wide: bool, _outcome: Outcome) -> None:
         self._ordered = False
         leader = self._leader
-        if leader.machine.dirt.number != follows:  # a repair may skip the entry, and then does not know its outcome
+        if leader.machine.dirt.number != follows:  # `outcome` is unreliable, because a repair may skip the entry
             pending = [commit.timestamp for commit in leader.pending.commits.values()]
             self._older_until, self._older_is_wide = max([leader.oracle.last, *pending]), was_wide

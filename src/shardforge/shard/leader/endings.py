@@ -1,6 +1,7 @@
-"""The end of a transaction in a shard: its intents become versions or go, and its locks are free.
+"""Ends a transaction in a shard: resolves or removes its intents, and releases its locks.
 
-A pending commit that is COMMITTED shows its values to readers at once. Nobody waits for the entries that resolve it.
+Once a pending commit is COMMITTED, readers see its values immediately. They do not wait for the log entries that
+resolve its intents.
 """
 
 from __future__ import annotations
@@ -28,22 +29,22 @@ from shardforge.shard.state.command import Forget, KeyValue, Link, Outcome
 from shardforge.shard.state.weights import size_of
 
 STEP: Final = limits.declare(__name__, "STEP", 1_000, small=2)
-"""One step of a large transaction's work looks at so many keys: a few milliseconds."""
+"""The number of keys that a large transaction processes between yields. That takes a few milliseconds."""
 
 
 def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> None:
-    """Tell the listeners and the garbage collector of a small commit."""
+    """Notify the listeners and the garbage collector of a small commit."""
     leader.oracle.hear(commit.timestamp)
     for listener in leader.listeners:
         listener.note(commit.keys, commit.timestamp)
     if holder is not None and holder.writes:
         note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp, rewrites=holder.rewrites)
-    elif commit.keys:  # an earlier tenure has prepared it
+    elif commit.keys:  # it was prepared under an earlier tenure
         leader.note_unqueued(commit.timestamp)
 
 
 def finish(leader: Leader, call: Finish) -> Done | Coroutine[Any, Any, Done]:
-    """End a transaction. It waits for its entries under way, which must not land behind their own resolution."""
+    """End a transaction. First wait for its in-flight entries, which must precede their resolution in the log."""
     verdict = verdict_of(call.timestamp)
     if call.abandoned:
         leader.ended.add(call.txn)
@@ -62,7 +63,7 @@ async def _finish(leader: Leader, call: Finish, verdict: Verdict) -> Done:
 
 
 def try_finish(leader: Leader, txn: TxnId, verdict: Verdict) -> bool:
-    """End a small transaction. False: it takes `finish_slowly`."""
+    """End a small transaction without waiting. Return False if `finish_slowly` is needed."""
     holder, commit = leader.holders.get(txn), leader.pending.commits.get(txn)
     if holder is not None and (holder.busy or holder.streamed is not None or len(holder.locks) > LOCKS_A_TURN):
         return False
@@ -86,7 +87,7 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
         return
     if isinstance(verdict, Committed):
         commit.show()
-    # Writers of the same keys order theirs behind it. Readers wait until aborted intents are gone.
+    # Later writers of the same keys follow the resolution in the log. Readers wait until aborted intents are removed.
     if commit.spans is None:
         Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
     else:
@@ -95,9 +96,9 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
 
 
 async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: bool) -> None:
-    """End any transaction, letting others run. `ahead`: the oracle may not have come to the timestamp."""
+    """End any transaction, yielding as needed. `ahead` means that the oracle may not have reached the timestamp."""
     if ahead and txn not in leader.pending.commits and timestamp_of(verdict) > leader.oracle.last:
-        await leader.oracle.reach(timestamp_of(verdict))  # whoever gets one of its locks next must see its rows
+        await leader.oracle.reach(timestamp_of(verdict))  # the next holder of any of its locks must see its rows
     await leader.idle(txn)
     holder, commit = leader.dismiss(txn) or Holder(txn), leader.pending.commits.get(txn)
     streamed = holder.streamed
@@ -113,9 +114,9 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
         try:
             await _end_pending(leader, commit, verdict, ahead)
         except DatabaseError:
-            leader.renew()  # the next tenure finds the intents
+            leader.renew()  # the next tenure recovers the intents
             raise
-        if commit.intents and streamed is None and not holder.writes:  # an earlier tenure has prepared it
+        if commit.intents and streamed is None and not holder.writes:  # it was prepared under an earlier tenure
             leader.note_unqueued(timestamp_of(verdict))
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
@@ -132,8 +133,8 @@ def _as_write(item: tuple[bytes, bool]) -> KeyValue:
 
 
 async def _end_pending(leader: Leader, commit: PendingCommit, verdict: Verdict, ahead: bool) -> None:
-    """Link or drop the files of a large commit, and tell the listeners. Its intents are left."""
-    for first in commit.files:  # one entry each: others' commits pass between them
+    """Ingest or drop the files of a large commit, and notify the listeners. Its intents are left unresolved."""
+    for first in commit.files:  # one entry per file, so that other commits can run in between
         await leader.log(Link(commit.txn, timestamp_of(verdict), (first,)))
     keys = commit.keys
     if isinstance(verdict, Committed):
@@ -146,19 +147,19 @@ async def _end_pending(leader: Leader, commit: PendingCommit, verdict: Verdict, 
             for listener in leader.listeners:
                 listener.note(keys[start : start + STEP], timestamp)
             await yield_now()
-    for start in range(len(commit.intents), len(keys), STEP):  # these came in the files
+    for start in range(len(commit.intents), len(keys), STEP):  # these keys came in the files
         leader.pending.release(commit, keys[start : start + STEP])
         await yield_now()
     commit.keys, commit.files = commit.intents, ()
 
 
 def list_pending(leader: Leader, _call: ListPending) -> PendingTxns:
-    """Name the transactions whose records may still be asked for."""
+    """List the transactions whose commit records may still be needed."""
     return PendingTxns(list(leader.pending.commits))
 
 
 def forget_records(leader: Leader, call: ForgetRecords) -> Done:
-    """Remove records with the next entry. Nobody waits for that: one that stays is swept later."""
+    """Remove commit records with the next entry, without waiting. A record that survives is cleaned up later."""
     done = partial(_forgotten, leader)
     for txn, anchor in call.records:
         leader.defer(Forget(txn, anchor), done)

@@ -1,11 +1,13 @@
-"""A large value on its way through a shard's log, in fragments of a megabyte.
+"""Replicates a large value through a shard's log in fragments of one megabyte.
 
     Fragment, Fragment, ... -> all are applied -> Assemble, with the command that writes the value
 
-Other commits pass between two fragments. One entry of 50 MB would keep them waiting, and heartbeats too. A leader that
-has to send it again reads it from its log in one iteration of the event loop. The engine writes each fragment ahead to
-where the value will lie, so Assemble copies nothing. Invariant: the command has no effect before Assemble. So it is
-refused for sure when a fragment is refused or lost.
+Other commits can run between two fragments. A single 50 MB entry would delay them and the heartbeats, and a leader that
+had to resend it would read all of it from its log in one iteration of the event loop. The engine writes each fragment
+directly to the value's final location, so Assemble copies nothing.
+
+Invariant: the command has no effect before Assemble. So if a fragment is rejected or lost, the command has definitely
+failed.
 """
 
 from __future__ import annotations
@@ -23,22 +25,22 @@ from shardforge.storage import mvcc
 FRAGMENT_BYTES = limits.declare(__name__, "FRAGMENT_BYTES", 1 << 20, small=1000)
 """A value of up to two fragments stays in its command."""
 UNDER_WAY: Final = 2
-"""More fragments of one value do not stand before others' commands."""
+"""The maximum number of one value's fragments in flight, which bounds the delay for other commands."""
 
 
 class Log(Protocol):
-    """A shard's."""
+    """A shard's replicated log."""
 
     def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
-        """Order a command."""
+        """Propose a command."""
         ...
 
 
 class Fragments:
-    """The fragments of one command's largest value."""
+    """Proposes a command whose largest value is split into fragments."""
 
     def __init__(self, log: Log, command: Writing, serial: int, done: Done, stored: Callable[[], None] | None) -> None:
-        """`serial` tells apart the commands of one transaction. `done` and `stored` are the command's."""
+        """`serial` distinguishes the commands of one transaction. `done` and `stored` are the command's callbacks."""
         writes = list(command.writes)
         place = max(range(len(writes)), key=lambda at: len(writes[at][1] or b""))
         key, value = writes[place]
@@ -55,7 +57,7 @@ class Fragments:
         self._failed = False
 
     def begin(self) -> None:
-        """Order the first ones."""
+        """Propose the first fragments."""
         for _ in range(UNDER_WAY):
             self._order_next()
 
@@ -71,7 +73,8 @@ class Fragments:
             return
         if outcome is not Outcome.APPLIED:
             self._failed = True
-            if outcome is not Outcome.UNKNOWN:  # so Assemble is refused for sure, and only removes the other fragments
+            # Assemble is then certain to be rejected, and only removes the other fragments.
+            if outcome is not Outcome.UNKNOWN:
                 self._log.propose(self._last, lambda _: None)
             self._done(outcome if outcome is Outcome.NO_ROOM else Outcome.REFUSED)
             return

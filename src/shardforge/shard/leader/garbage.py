@@ -1,17 +1,24 @@
-"""Collecting versions that no reader can need.
+"""Garbage-collects the row versions that no reader can need.
 
-A write that is applied makes its predecessor garbage from its own timestamp on, so what to collect is
-known without looking: a queue a shard, in commit order, emptied up to the *horizon*, which is the oldest
-snapshot in the cluster or the retention time. Only a lack of space shortens that. A `sweep` finds what the queue does
-not know: versions from before this node led the shard, those that very large transactions have replaced, and those of
-a queue that has grown too long. It reads only the shard's dirty spans (`shard/state/dirt.py`).
+A write makes the previous version obsolete as of its commit timestamp, so most garbage is known without scanning. Each
+shard has a queue of superseded versions in commit order, which is drained up to the GC *horizon*: the oldest snapshot
+in the cluster or the start of the retention period, whichever is earlier. Only a nearly full disk shortens the
+retention.
 
-Entries that have passed the horizon are *ripe*. They are collected in the order of their keys, on one iterator.
-Where much is collected, a few entries are put off, as stepping stones (`shard/leader/sweep.py`).
-The horizon follows the last timestamp. So in an idle cluster the collector allocates one when garbage has come of age.
+A `sweep` scans for garbage that is not queued: versions from before this node led the shard, versions replaced by very
+large transactions, and those of a queue that was dropped for being too long. It reads only the shard's dirty spans
+(`shard/state/dirt.py`).
 
-Collecting is a replicated command that names engine keys, deferred so that it rides with other commands.
-Invariant: of each key, the newest version at or before the horizon stays, unless it is a tombstone.
+Queue entries below the horizon are *ripe*. They are collected in key order with a single iterator. When there are many,
+a few are deferred as *stepping stones*, which break up long runs of RocksDB tombstones (`shard/leader/sweep.py`).
+
+The horizon advances with the last allocated timestamp, so in an idle cluster the collector allocates one when the
+retention of some garbage has expired.
+
+Collection is a replicated command that lists engine keys. It is deferred, so that it shares an entry with other
+commands.
+
+Invariant: each key's newest version at or before the horizon is kept, unless it is a tombstone.
 """
 
 from __future__ import annotations
@@ -48,27 +55,27 @@ if TYPE_CHECKING:
 
 INTERVAL_SECONDS = 0.5
 KEYS_PER_COMMAND = limits.declare(__name__, "KEYS_PER_COMMAND", 250, small=5)
-"""Looking them up and removing them takes some milliseconds, in which nobody else runs."""
+"""Looking up and removing this many keys blocks the event loop for a few milliseconds."""
 PAUSE_SECONDS = 0.01
-"""Between two commands, when there is much to collect."""
+"""The pause between two commands when there is a backlog."""
 QUEUE_MAX = 20_000
-"""A longer queue leaves stepping stones."""
+"""Collection leaves stepping stones while a queue is longer than this."""
 OVERDUE_MAX = 100_000
-"""The queues of a process may exceed `QUEUE_MAX` by this many entries together. Then the longest becomes a sweep."""
+"""The total by which a process's queues may exceed `QUEUE_MAX`. Beyond it, a sweep replaces the longest queue."""
 ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
-"""It also does when they hold this many in all, some 100 MB. Only many busy shards reach that."""
+"""A sweep also replaces the longest queue beyond this many entries in total (about 100 MB), with many busy shards."""
 STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
-"""Beyond this many stones the oldest ones are lifted early."""
+"""Beyond this many stepping stones, the oldest ones are collected early."""
 FOLLOWERS_US = 5_000_000
 """The retention on a nearly full disk. Other nodes read the last few seconds at closed timestamps."""
 SORTED_A_TURN = limits.declare(__name__, "SORTED_A_TURN", 4000, small=5)
 RIPE_MAX = limits.declare(__name__, "RIPE_MAX", 8000, small=12)
-"""So many ripe entries are sorted by their keys at once."""
+"""The maximum number of ripe entries that are sorted by key at a time."""
 SWEEP_PAIRS = limits.declare(__name__, "SWEEP_PAIRS", 2000, small=20)
 SWEEP_PAUSE_SECONDS = 0.1
-"""Between two steps of a sweep that finds little."""
+"""The pause between two steps of a sweep that finds little garbage."""
 TICK_SECONDS = 6.0
-"""How often it looks for sweeps that are due: a little longer than the last few seconds are kept."""
+"""The interval between checks for due sweeps. It is slightly longer than the shortest retention."""
 SWEEP_DELAY_SECONDS = 60.0
 """The interval between the sweeps of new tenures, unless a disk is nearly full."""
 
@@ -83,9 +90,9 @@ class Superseded:
         self.since = since
         self.key = key
         self.version = version
-        """The version that is garbage; None: look at the key."""
+        """The obsolete version, or None if the key's versions have to be looked up."""
         self.stone = False
-        """Whether it has been put off once."""
+        """Whether the entry has already been deferred once as a stepping stone."""
 
 
 def note_superseded(
@@ -96,21 +103,22 @@ def note_superseded(
     *,
     rewrites: bool = False,
 ) -> None:
-    """Note what writes make garbage. `versions`: what each locked row held before.
+    """Queue the versions that `writes` make obsolete. `versions` has the previous version of each locked row.
 
-    `rewrites`: an index entry may have been deleted and written again, so the keys without a version are looked up.
+    `rewrites` means that an index entry may have been deleted and written again, so keys without a known version are
+    queued for lookup.
     """
     for key, value in writes:
         if value is None:
             queue.append(Superseded(timestamp, key, None))
-        elif version := versions.get(key):  # a new row or an index entry follows nothing, or a tombstone
+        elif version := versions.get(key):  # a new row or index entry replaces nothing, or only a tombstone
             queue.append(Superseded(timestamp, key, Timestamp(version)))
         elif rewrites:
             queue.append(Superseded(timestamp, key, None))
 
 
 class GarbageCollector:
-    """The collector of one node, over the shards that it leads."""
+    """The garbage collector for all shards that one node leads."""
 
     def __init__(
         self,
@@ -120,53 +128,56 @@ class GarbageCollector:
         retention_us: int,
         lacks_space: Callable[[], bool],
     ) -> None:
-        """`lacks_space`: whether this node's disk is nearly full. Retention gives way then."""
+        """`lacks_space` returns whether this node's disk is nearly full, which shortens the retention."""
         self.collected = 0
         self.oldest_here: Callable[[Timestamp], Timestamp] = lambda otherwise: otherwise
-        """Gives this process's oldest reader, which counts before the controller has heard of it."""
+        """Returns this process's oldest read timestamp, which must be respected before the controller learns of it."""
         self._led = led
         self._oracle = oracle
         self._clock = clock
         self._retention_us = retention_us
         self._lacks_space_here = lacks_space
         self._unsorted: list[deque[Superseded]] = []
-        """The queues of earlier tenures. They may have millions of entries, so `collect` sorts a few."""
+        """Entries of earlier tenures, to be moved to current queues. They may be millions, so `collect` moves a few."""
         self._ripe: dict[ShardId, list[Superseded]] = {}
-        """The entries that have left each shard's queue, the smallest key last. No list is empty."""
+        """The ripe entries taken from each shard's queue, in descending key order. No list is empty."""
         self._keys_taken = 0
         self._stones: deque[tuple[Timestamp, Superseded]] = deque()
-        """The versions whose collection was put off, and until when."""
+        """The stepping stones, each with the timestamp until which it is deferred."""
         self._needless_stones = 0
-        """So many of the first ones need not wait any more."""
+        """The number of stones at the front of `_stones` that are no longer needed."""
         self._unswept: dict[ShardId, Timestamp] = {}
-        """Shards that may have unknown garbage, from before their tenure or up to this timestamp."""
+        """Shards that may have unqueued garbage, from before their tenure or up to the given timestamp."""
         self._awaited: dict[ShardId, Timestamp] = {}
-        """The horizon at which a shard is swept: its first `unqueued_until`, so that later ones do not put it off."""
+        """The horizon at which to sweep each shard: its first `unqueued_until`, so later ones cannot delay it."""
         self._with_stones: dict[ShardId, int] = {}
-        """Shards in which a sweep has left stones, and until when at most, by the monotonic clock."""
+        """Shards in which a sweep left stepping stones, with a monotonic-clock deadline for removing them."""
         self._announced_us = retention_us
-        """The retention that the log has told of."""
+        """The retention that was last logged."""
         self._sweeping: set[Leader] = set()
         self._watches: dict[ShardId, DirtWatch] = {}
         self._forgetting = asyncio.Lock()
         self._to_forget: set[Leader] = set()
-        """The leaders whose remembered deletions wait for that lock."""
+        """The leaders that are waiting for `_forgetting` in order to remove their retained deletions."""
         self._sweeps = 0
         self._last = Timestamp(0)
         self._idle_since_us = 0
-        """When `_last` was first seen as the last timestamp."""
+        """When `_last` was first observed as the last timestamp."""
         self._ticked_us = clock.monotonic_ns() // 1000
         self._swept_with = False, Timestamp(0)
-        """Whether a disk was nearly full, and `deletions_since`, at the last pass over all shards."""
+        """Whether a disk was nearly full, and the value of `deletions_since`, at the last pass over all shards."""
         self._seconds_to_pass = SWEEP_DELAY_SECONDS
 
     def adopt(self, leader: Leader) -> None:
-        """A tenure begins. It knows only in which spans earlier leaders may have left garbage."""
+        """Register a new tenure. It knows only the spans in which earlier leaders may have left garbage."""
         self._watches[leader.replica.id] = DirtWatch(leader, self._now_us())
         self._unswept[leader.replica.id] = Timestamp(0)
 
     def inherit(self, leader: Leader) -> None:
-        """A tenure ends. Its keys may be led here again, after a split for instance."""
+        """Take over the queue of a tenure that is ending.
+
+        This node may lead its keys again, for example after a split.
+        """
         self._forget_sweeps(leader.replica.id)
         self._watches.pop(leader.replica.id, None)
         self._to_forget.discard(leader)
@@ -187,24 +198,24 @@ class GarbageCollector:
 
     @property
     def kept_us(self) -> int:
-        """For how long old versions are kept at present."""
+        """The current retention period for old versions."""
         return min(self._retention_us, FOLLOWERS_US) if self._lacks_space() else self._retention_us
 
     def _lacks_space(self) -> bool:
         return self._oracle.horizon.lacks_space or self._lacks_space_here()
 
     def __len__(self) -> int:
-        """How many versions are known to become garbage."""
+        """Return the number of queued versions."""
         queues = [leader.garbage for leader in self._led.values()]
         return sum(map(len, queues + self._unsorted)) + sum(map(len, self._ripe.values())) + len(self._stones)
 
     def horizon(self) -> Timestamp:
-        """No reader, now or later, reads below it."""
+        """Return the GC horizon. No current or future reader reads below it."""
         newest = self._oracle.ago(self.kept_us)
         return min(newest, self.oldest_here(newest), self._oracle.horizon.oldest)
 
     def collect(self) -> int:
-        """Propose the removal of what is garbage now, one command a shard; the number of engine keys."""
+        """Propose one command per shard to remove ripe garbage. Return the number of engine keys to be removed."""
         self._lift_stones()
         self._sort_some()
         self._bound_queues()
@@ -214,7 +225,7 @@ class GarbageCollector:
             if not leader.open or not (leader.garbage or shard in self._ripe):
                 continue
             ripe = self._ripe.get(shard) or _sorted_ripe(leader, horizon)
-            if not ripe or ripe[-1].since > horizon:  # a reader of the past may have moved the horizon back
+            if not ripe or ripe[-1].since > horizon:  # a historical read may have moved the horizon back
                 continue
             self._ripe[shard] = ripe
             try:
@@ -230,7 +241,7 @@ class GarbageCollector:
         return total
 
     def _bound_queues(self) -> None:
-        """Let sweeps take the place of the longest queues. Many writes would otherwise fill the memory."""
+        """Drop the longest queues and schedule sweeps instead, so that heavy writes cannot exhaust memory."""
         while _are_too_long([len(leader.garbage) for leader in self._led.values()]):
             leader = max(self._led.values(), key=_queued)
             leader.note_unqueued(self._oracle.last)
@@ -238,20 +249,20 @@ class GarbageCollector:
             leader.garbage = deque()
 
     def _age_dirt(self) -> None:
-        """Let the shards forget the dirty spans whose garbage is collected."""
+        """Make shards forget the dirty spans whose garbage has been collected."""
         now_us = self._now_us()
         for shard, watch in list(self._watches.items()):
             if watch.is_due(now_us) and (watch.is_swept or not self._has_left(self._led[shard], watch.older_until)):
                 watch.age(now_us)
 
     def _has_left(self, leader: Leader, until: Timestamp) -> bool:
-        """Whether a shard may still have garbage of the commits up to a timestamp."""
+        """Whether a shard may still have garbage from commits up to `until`."""
         shard, span = leader.replica.id, leader.descriptor.span
         if leader.unqueued_until or leader in self._sweeping or shard in self._unswept or shard in self._with_stones:
             return True
         if self._unsorted or shard in self._ripe or leader.closed_below(until) < until:
             return True
-        # Entries are only about in order. One that is overlooked is collected all the same, unless the tenure ends.
+        # The queue is only roughly ordered. An entry that is missed here is still collected, unless the tenure ends.
         for entry in islice(leader.garbage, SORTED_A_TURN):
             if entry.since <= until:
                 return True
@@ -268,7 +279,7 @@ class GarbageCollector:
             self._unsorted.append(lifted)
 
     def _sort_some(self) -> None:
-        """Put entries before those that their shards have now, which are mostly newer: the newest first."""
+        """Prepend some of `_unsorted`, newest first, to their shards' queues, whose entries are mostly newer."""
         leaders = sorted(self._led.values(), key=lambda one: one.descriptor.span) if self._unsorted else []
         starts = [leader.descriptor.span.start for leader in leaders]
         for _ in range(SORTED_A_TURN):
@@ -282,13 +293,14 @@ class GarbageCollector:
                 leaders[place].garbage.appendleft(entry)
 
     def _take(self, leader: Leader, ripe: list[Superseded], horizon: Timestamp) -> list[bytes]:
-        """Take the next ripe entries, and return the engine's keys of their garbage, in order."""
+        """Pop the next ripe entries, and return the sorted engine keys of their garbage."""
         leaves_stones = len(leader.garbage) + len(ripe) > QUEUE_MAX and not self._lacks_space()
         keys: set[bytes] = set()
         key = looked_up = b""
         with closing(GarbageWalk(leader.engine, horizon)) as walk:
             for taken in range(KEYS_PER_COMMAND):
-                if not ripe or ripe[-1].since > horizon or (taken and due()):  # beside a large value a look takes long
+                # Stop when the time slice is used up, because a lookup next to a large value is slow.
+                if not ripe or ripe[-1].since > horizon or (taken and due()):
                     break
                 entry = ripe.pop()
                 if entry.key != key:
@@ -305,14 +317,14 @@ class GarbageCollector:
         return sorted(keys)
 
     def jobs(self) -> list[Job]:
-        """The jobs that remove queued garbage, and that search for the rest."""
+        """Return the jobs that collect queued garbage and that sweep for the rest."""
         return [
             Job("garbage collection", Lifetime.PROCESS, self.run, INTERVAL_SECONDS, backoff=(INTERVAL_SECONDS, 1.0)),
             Job("garbage sweeps", Lifetime.PROCESS, self.run_sweeps, TICK_SECONDS),
         ]
 
     async def run(self) -> None:
-        """Collect what has passed the horizon."""
+        """Collect the queued garbage below the horizon."""
         if self._now_us() - self._ticked_us >= int(TICK_SECONDS * 1e6):
             self._ticked_us = self._now_us()
             self._tick()
@@ -334,12 +346,12 @@ class GarbageCollector:
         self._announced_us = kept_us
 
     def _has_ripe(self) -> bool:
-        """Whether `collect` can go on, although its last entries may have named nothing."""
+        """Whether `collect` has more ripe entries, even if its last ones produced no keys."""
         horizon = self.horizon()
         return any(self._led[shard].open and ripe[-1].since <= horizon for shard, ripe in self._ripe.items())
 
     def _tick(self) -> None:
-        """Note what waits for the horizon or for compactions, and move the horizon of an idle cluster."""
+        """Track the work that waits for the horizon or for compactions, and advance the horizon of an idle cluster."""
         for shard, leader in self._led.items():
             if leader.unqueued_until:
                 self._awaited.setdefault(shard, leader.unqueued_until)
@@ -351,9 +363,10 @@ class GarbageCollector:
             self._oracle.allocate(1, _ignore)
 
     def _lacks_timestamp(self) -> bool:
-        """Whether a new timestamp would end the retention of some garbage.
+        """Whether allocating a new timestamp would end the retention of some garbage.
 
-        It costs the meta shard an entry, which ends the rest of all nodes. The catalog's queue is not worth that.
+        An allocation writes an entry to the meta shard, which wakes all idle nodes. The catalog's own garbage is not
+        worth that.
         """
         queues = [leader.garbage for shard, leader in self._led.items() if leader.garbage and shard != META_SHARD]
         waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
@@ -364,14 +377,17 @@ class GarbageCollector:
         return len(young) > 0 and self._oracle.timeline.age_us(min(young), self._last) + idle_us > kept_us
 
     async def run_sweeps(self) -> None:
-        """Sweep where garbage is known, and each shard some time after its tenure began; one at a time."""
+        """Sweep shards with known garbage, and each shard some time after its tenure began.
+
+        Sweeps run one at a time.
+        """
         await self._sweep_known()
         self._seconds_to_pass -= TICK_SECONDS
         lacks, since = self._lacks_space(), self._oracle.horizon.deletions_since
         if self._seconds_to_pass > 0 and not lacks:
             return
         lacked, remembered = self._swept_with
-        if lacks and not lacked:  # what an earlier sweep kept for its retention may go now
+        if lacks and not lacked:  # versions that earlier sweeps retained may now be collectable
             self._unswept = dict.fromkeys(self._led, self._oracle.last)
         for shard, leader in list(self._led.items()):
             if shard in self._unswept or since != remembered:
@@ -380,7 +396,7 @@ class GarbageCollector:
         self._swept_with, self._seconds_to_pass = (lacks, since), SWEEP_DELAY_SECONDS
 
     async def _sweep_known(self) -> None:
-        """Sweep the shards whose garbage has passed the horizon, and those whose stones have done their job."""
+        """Sweep the shards whose garbage is below the horizon, and those whose stepping stones are no longer needed."""
         ripe = [shard for shard, awaited in self._awaited.items() if awaited <= self.horizon()]
         for shard in ripe + list(self._with_stones):
             leader = self._led.get(shard)
@@ -391,7 +407,8 @@ class GarbageCollector:
         shard, hurries = leader.replica.id, self._lacks_space()
         awaited = self._awaited.get(shard, INFINITY)
         if awaited <= horizon:
-            return hurries or leader.closed_below(awaited) == awaited  # an intent has replaced nothing yet
+            # An unresolved intent has not replaced any version yet.
+            return hurries or leader.closed_below(awaited) == awaited
         if shard not in self._with_stones:
             return False
         return hurries or _is_compacted(leader) or self._with_stones[shard] <= self._now_us()
@@ -425,10 +442,10 @@ class GarbageCollector:
             self._forgetting.release()
 
     async def forget_deletions(self, leader: Leader) -> None:
-        """Remove what a shard remembers of deletions that no backup asks for any more."""
+        """Remove a shard's retained deletions that no backup needs any longer."""
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         while leader.open and (found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND))):
-            horizon = self._oracle.horizon  # a protection that is not known here yet begins after `oldest`
+            horizon = self._oracle.horizon  # a protected timestamp that is not known here yet is above `oldest`
             keys = mvcc.forgotten_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
             if keys:
                 leader.defer(Collect(keys), _ignore)
@@ -436,7 +453,7 @@ class GarbageCollector:
             await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 
     async def sweep(self, leader: Leader) -> None:
-        """Look at every version in a shard's dirty spans, collect the garbage, and note what has to stay for now."""
+        """Scan all versions in a shard's dirty spans, collect the garbage, and record what must be retained for now."""
         self._sweeping.add(leader)
         try:
             await self._sweep(leader)
@@ -466,7 +483,7 @@ class GarbageCollector:
 
 
 def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:
-    """Take the first ripe entries from a leader's queue, and sort them so that the smallest key comes last."""
+    """Pop the first ripe entries from a leader's queue, and return them in descending key order."""
     queue = leader.garbage
     ripe: list[Superseded] = []
     while queue and len(ripe) < RIPE_MAX and queue[0].since <= horizon and not _is_unresolved(leader.pending, queue[0]):
@@ -484,21 +501,21 @@ def _queued(leader: Leader) -> int:
 
 
 def _note_if_lost(leader: Leader, horizon: Timestamp, outcome: Outcome) -> None:
-    """Leave it to a sweep to find what a Collect has named in vain."""
+    """If a `Collect` was not applied, leave its garbage for a sweep to find."""
     if outcome is not Outcome.APPLIED:
         leader.note_unqueued(horizon)
 
 
 def _is_unresolved(pending: Pending, entry: Superseded) -> bool:
-    """Whether a deletion is still an intent, so that a look at its key would find no garbage."""
+    """Whether a deletion is still an intent, in which case a lookup of its key would find no garbage."""
     commit = pending.by_key.get(entry.key) if entry.version is None else None
     return commit is not None and commit.timestamp == entry.since
 
 
 def _is_compacted(leader: Leader) -> bool:
-    """Whether a shard needs no stones. Its followers compact by the same rules."""
+    """Whether a shard no longer needs stepping stones. Its followers compact by the same rules."""
     return len(leader.garbage) <= QUEUE_MAX and leader.replica.compactions.has_caught_up
 
 
 def _ignore(_: object) -> None:
-    """Ignore an outcome. The next round forgets deletions again, and the next tick allocates again."""
+    """Ignore an outcome. Failures are retried anyway: deletions in the next round, allocations at the next tick."""

@@ -1,8 +1,10 @@
-"""The calls of other nodes to the leaders on this one.
+"""Receives calls from other nodes and dispatches them to the leaders on this node.
 
-A call may wait for a lock for hours, and its caller has to tell that from a lost message. So a call that takes a second
-is answered with `Working`, and goes on. The caller asks again by its number. A copy of a running call joins it.
-An answer goes back as its call has come: in a frame, or alone.
+A call may wait hours for a lock, and its caller must be able to distinguish that from a lost message. So a call that
+runs for a second gets the response `Working` and keeps running. The caller then polls with the call's number. A
+duplicate of a running call attaches to that call.
+
+A response is sent the same way as its request: batched in a frame, or as a separate RPC.
 """
 
 from __future__ import annotations
@@ -27,26 +29,26 @@ from shardforge.shard.transport.peers import Peers
 from shardforge.shard.transport.wire import CALLS, METHOD, MOVED, WORKING, Envelope, decode, encode
 
 PATIENCE_TICKS: Final = 4
-"""A caller is told `Working` after so many ticks."""
+"""The number of ticks after which the caller gets `Working`."""
 KEPT_TICKS: Final = 60
-"""An answer that nobody asks for is kept for so many."""
+"""The number of ticks for which a response is kept if the caller does not fetch it."""
 UNKNOWN: Final = b""
-"""No call has the number that was asked for, so the caller sends its call again."""
+"""The response to a poll for an unknown call number. The caller then resends the call."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class _Running:
-    """A call whose answer has not left yet."""
+    """A call whose response has not been sent yet."""
 
     def __init__(self, inbox: Inbox, sender: NodeId, number: int) -> None:
         self.inbox = inbox
         self.sender = sender
         self.number = number
         self.framed = False
-        """Whether a copy waits that has come in a frame."""
+        """Whether a request that arrived in a frame is waiting for the response."""
         self.waiters: list[asyncio.Future[bytes]] = []
-        """The copies that have come alone."""
+        """The waiting requests that arrived as separate RPCs."""
         self.outcome: bytes | DatabaseError | None = None
         self.ticks = 0
         inbox.running[sender, number] = self
@@ -60,7 +62,7 @@ class _Running:
             del self.inbox.running[self.sender, self.number]
 
     def tell(self, outcome: bytes | DatabaseError) -> bool:
-        """Answer the copies that wait. False: none has got this."""
+        """Send `outcome` to the waiting requests. Return False if none received it."""
         told = (self.framed and self.inbox.try_answer(self.sender, self.number, outcome)) or bool(self.waiters)
         self.framed = False
         while self.waiters:
@@ -73,7 +75,7 @@ class _Running:
 
 
 class Inbox:
-    """Passes calls to the tenures that they name, and keeps those that have to wait."""
+    """Dispatches calls to the tenures that they name, and tracks the calls that have to wait."""
 
     def __init__(self, led: dict[ShardId, Leader], network: Network, peers: Peers) -> None:
         self.running: dict[tuple[int, int], _Running] = {}
@@ -86,7 +88,7 @@ class Inbox:
         for envelope in envelopes:
             try:
                 found = self._begin(sender, envelope)
-            except Exception:  # the other calls of the frame go on
+            except Exception:  # must not affect the other calls in the frame
                 log.exception("a call of node %d has ended on an internal error", sender)
                 found = internal_error()
             if isinstance(found, _Running):
@@ -96,7 +98,7 @@ class Inbox:
                 _Running(self, sender, envelope[2]).outcome = found
 
     def try_answer(self, sender: NodeId, number: int, outcome: bytes | DatabaseError) -> bool:
-        """Answer in a frame. False: the outcome has to be kept until its caller fetches it."""
+        """Respond in a frame. Return False if the outcome must instead be kept until the caller fetches it."""
         answer = outcome if isinstance(outcome, bytes) else encode(encode_error(outcome))
         return self._peers.try_answer(sender, number, answer)
 
@@ -133,7 +135,7 @@ class Inbox:
         return running
 
     def tick(self) -> None:
-        """Tell the callers of slow calls that these go on."""
+        """Send `Working` to the callers of slow calls, and discard responses that were never fetched."""
         for name, running in list(self.running.items()):
             running.ticks += 1
             if running.ticks >= PATIENCE_TICKS:
@@ -149,7 +151,7 @@ def _encoded(outcome: Answer | DatabaseError) -> bytes | DatabaseError:
 
 
 def _requests_in(call: Call[Answer]) -> int:
-    """The keys that the shard's load counts. Those that no other node has sent count as the leader's own."""
+    """Return how many keys a call adds to the shard's load. Load that no other node sent counts as local."""
     if type(call) is ReadKeys or type(call) is LockRun:
         return len(call.keys)
     if type(call) is LockEach:

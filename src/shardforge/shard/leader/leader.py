@@ -1,7 +1,10 @@
-"""The memory of one tenure, and the steps that its calls are made of. The next tenure begins with nothing.
+"""Defines `Leader`: the in-memory state of one tenure, and the basic operations that call handlers use.
 
-Invariant: the lock table has every lock that a living process believes to hold in the shard, unless that process has
-missed a reclaim since the lock was granted. So one comparison checks all of a transaction's locks (rule R4).
+None of this state carries over to the next tenure.
+
+Invariant: the lock table contains every lock that a live process believes it holds in the shard, unless that process
+has missed a lock reclaim since the lock was granted. So one comparison validates all of a transaction's locks (rule
+R4).
 """
 
 from __future__ import annotations
@@ -54,73 +57,73 @@ if TYPE_CHECKING:
 
 
 LOCKS_A_TURN: Final = limits.declare(__name__, "LOCKS_A_TURN", 2048, small=2)
-"""Locks taken, or released, before others run."""
+"""The number of locks that are acquired or released between yields."""
 OCCUPYING: Final = limits.declare(__name__, "OCCUPYING", 10_000, small=10)
-"""A transaction with more locks or intents would make the next tenure begin slowly."""
+"""A transaction with more locks or intents than this would slow down the start of the next tenure."""
 REPLACED_SECONDS: Final = 10.0
-"""How long a reader of damaged files waits until these are rebuilt, or another node leads the shard."""
+"""How long a reader of corrupt files waits for them to be rebuilt, or for another node to become leader."""
 DECISION_SECONDS: Final = 1.0
-"""Whoever waits longer for an intent looks whether the shard of its record has a leader."""
+"""After waiting this long for an intent, a reader checks that the shard with its commit record has a leader."""
 
 
 class CommitListener(Protocol):
-    """Somebody who follows the commits of a shard."""
+    """A subscriber to a shard's commits."""
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed at the timestamp. Their pending commit is still there."""
+        """Called when `keys` are committed at `timestamp`, before their pending commit is removed."""
         ...
 
 
 class Holder:
-    """What a leader knows of one transaction, besides its pending commit."""
+    """A leader's state for one transaction, other than its pending commit."""
 
     def __init__(self, txn: TxnId) -> None:
         self.txn = txn
         self.step = 0
-        """The last of its numbered calls."""
+        """The sequence number of the transaction's latest call."""
         self.locks: KeyTable[int] = KeyTable()
-        """The rows that it holds or waits for, each with the version that a write would replace."""
+        """The rows that the transaction holds or waits for, each with the version that a write would replace."""
         self.claims: ClaimIndex | None = None
         self.allocated: tuple[int, NextLocked] | None = None
-        """The step and the answer of its last `LockNext`, which may come again."""
+        """The step and the answer of the last `LockNext`, cached for retries."""
         self.chosen: tuple[int, FirstLocked] | None = None
-        """The same of its last `LockFirst`."""
+        """The step and the answer of the last `LockFirst`, cached for retries."""
         self.named: tuple[int, dict[bytes, LockStrength | None]] | None = None
-        """The last step that has locked rows which entries name, and how it held each of them before."""
+        """The last step that locked rows through index entries, and each row's lock strength before that step."""
         self.writes: Sequence[KeyValue] = ()
         self.rewrites = False
-        """Whether its writes may replace versions that `locks` does not name."""
+        """Whether the writes may replace versions that are not recorded in `locks`."""
         self.streamed: KeyTable[bool] | None = None
-        """The keys of its early intents, and whether each leaves a row."""
+        """The keys of the streamed intents, mapped to True for a value and False for a deletion."""
         self.written: KeySpans | None = None
-        """Where those of its early intents lie that `streamed` has forgotten."""
+        """Spans that cover the streamed intents that are no longer listed in `streamed`."""
         self.streamed_bytes = 0
         self.stream_step = 0
-        """The step of the last `Stream` that was let through."""
+        """The step of the last accepted `Stream`."""
         self.loaded: KeyTable[None] | None = None
-        """The keys of its rows that come in files."""
+        """The keys of the rows that arrive in files."""
         self.sending = b""
-        """The name of the file that it is sending, or has sent last."""
+        """The name of the file that the transaction is sending or sent last."""
         self.linked: tuple[bytes, ...] = ()
-        """The first keys of the files whose `Ingest` it has ordered."""
+        """The first keys of the files for which an `Ingest` has been proposed."""
         self.busy = 0
-        """The number of its commands in the log. The transaction does not end before their outcomes are known."""
+        """The number of commands in flight. The transaction cannot end until their outcomes are known."""
         self.committing = False
-        """Whether its client may have the answer to COMMIT before these locks are free."""
+        """Whether the client may receive its COMMIT response before these locks are released."""
         self.refusal: DatabaseError | None = None
-        """The answer to its COMMIT, and so to every copy of that call."""
+        """The error that rejected the commit. Duplicates of the call get the same error."""
         self.ticks = 0
-        """For how many ticks of `Orphans` the holder has existed."""
+        """The holder's age in ticks of `Orphans`."""
 
     def note_claim(self, key: bytes) -> None:
-        """Note that one of its locks is a claim, which the other holders of its guard get to see."""
+        """Record that one of the locks is a claim, which is visible to the other holders of its guard."""
         if self.claims is None:
             self.claims = ClaimIndex()
         self.claims.add(key)
 
 
 class Leader(Tenure):
-    """One tenure of a shard's leader. It takes the services that its calls need from the node's `Leaders`."""
+    """One tenure of a shard's leader. It gets its shared services from the node's `Leaders`."""
 
     def __init__(self, leaders: Leaders, replica: Replica) -> None:
         super().__init__(replica)
@@ -136,7 +139,7 @@ class Leader(Tenure):
         self.now = leaders.client.now
         self._client = leaders.client
         self.quarantine = quarantine_of(leaders.host, replica)
-        """Why the shard's rows may be wrong, so that this tenure gives none out; or else empty."""
+        """Why the shard's rows may be wrong, in which case this tenure serves none. Empty if there is no quarantine."""
         self._handlers = leaders.handlers
         if self.quarantine:
             is_own = bool(replica.files.quarantine)
@@ -144,58 +147,58 @@ class Leader(Tenure):
         self._call_tasks = leaders.call_tasks
         self.term = replica.led_term
         self.tenure = Timestamp(0)
-        """The timestamp that the tenure has allocated at its beginning. It is 0 until then, and nobody calls it yet."""
+        """The timestamp that identifies the tenure. It is 0 until allocated at startup, and no calls arrive before."""
         self.lock_epoch = Timestamp(0)
-        """The timestamp of the last reclaim that counted."""
+        """The timestamp of the last lock reclaim that took effect."""
         self.open = False
-        """Whether the leader takes locks and commits. It does from the end of its first reclaim on (rule R6)."""
+        """Whether the leader accepts locks and commits. Set when its first lock reclaim completes (rule R6)."""
         self.over = False
         self.lease = Lease(leaders.host, replica, leaders.clock)
         self.locks = LockTable()
         self.spans: dict[TxnId, HeldSpans] = {}
         self.holders: dict[TxnId, Holder] = {}
         self.streams: dict[TxnId, Holder] = {}
-        """The holders of large transactions and loads."""
+        """The holders of large transactions and bulk loads."""
         self.repeated: set[TxnId] = set()
-        """The transactions of which a call may arrive twice, or late. Each joins `ended` at its end."""
+        """Transactions whose calls may arrive late or more than once. Each is added to `ended` when it ends."""
         self.ended: set[TxnId] = set()
-        """The transactions that are over here, and whose late calls are refused (rule R5)."""
+        """Transactions that have ended in this shard, and whose late calls are rejected (rule R5)."""
         self.lone = LoneChanges(self, leaders.host.turns)
         self.renew = partial(leaders.renew, self)
-        """Ends this tenure because its memory may be wrong. The next one begins if the replica still leads."""
+        """Ends this tenure because its in-memory state may be wrong. A new one starts if the replica still leads."""
         self.receipts = Receipts()
         self.contended = False
-        """Whether somebody has met a lock since the last tick."""
+        """Whether a request has run into a conflicting lock since the last tick."""
         self.has_strays = True
-        """Whether the shard may have records that no process will remove."""
+        """Whether the shard may have commit records that no process will remove."""
         self.pausing_loads = 0
         self.listeners: list[CommitListener] = list(leaders.listeners)
         self.change_readers: dict[tuple[int, ...], ChangeReader] = {}
-        """The readers of changes whose next pages may be asked for. One is made at a time, under `reading_notes`."""
+        """Change readers, cached for subsequent pages. They are created one at a time, under `reading_notes`."""
         self.reading_notes = asyncio.Lock()
         self.load = RequestRate()
         self.garbage: deque[Superseded] = deque()
         self.unqueued_until = Timestamp(0)
-        """Commits up to this timestamp have left garbage that is not in the queue, so a sweep has to find it."""
+        """Commits up to this timestamp left garbage that is not queued, so a sweep has to find it."""
         self.tasks = Tasks()
         self.changed = Signal()
-        """This is sent when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
+        """Signalled when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
         self._leased = 0
-        """The lease was held at some moment after this timestamp was allocated."""
+        """The lease was held at some point after this timestamp was allocated."""
         self._fragmented = 0
 
     @property
     def location(self) -> Location:
-        """What other processes need in order to call this tenure."""
+        """The address that other processes need to call this tenure."""
         return Location(self.descriptor, self.host.node, self.tenure)
 
     def check(self) -> None:
-        """Raise MovedError if the tenure is over. Every step calls this after it has waited."""
+        """Raise MovedError if the tenure has ended. Handlers must call this after every wait."""
         if self.over:
             raise MovedError
 
     def end(self) -> None:
-        """End the tenure. Commands that are in the log go on there, and whoever waits asks the next leader."""
+        """End the tenure. Commands already in the log are unaffected, and waiting callers retry at the next leader."""
         self.over, self.open = True, False
         self.machine.prepared = nothing_prepared
         self.tasks.cancel()
@@ -212,12 +215,12 @@ class Leader(Tenure):
     # ---- calls -----------------------------------------------------------------------------------
 
     def answer[A: Answer](self, call: Call[A]) -> Handled[A]:
-        """Carry out a call for a coroutine, which awaits the result unless it is the answer. Raises the refusal."""
+        """Execute a call for a coroutine. Return the answer or something to await, or raise the call's error."""
         answer = self._try_answer(call)
         return answer if isinstance(answer, (Answer, Later)) else self._answer_later(call, answer)
 
     def begin[A: Answer](self, call: Call[A]) -> A | DatabaseError | Later[A]:
-        """Carry out a call for a caller that takes a callback. What has to wait gets a task."""
+        """Execute a call for a callback-based caller. A call that has to wait runs in a task."""
         try:
             answer = self._try_answer(call)
         except DatabaseError as error:
@@ -229,9 +232,9 @@ class Leader(Tenure):
         return later
 
     def resume[A: Answer](self, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
-        """Let a task await the `rest` of a call, or run the whole call if that is None. `later` gets the outcome.
+        """Start a task that awaits the `rest` of a call, or runs all of it if `rest` is None. `later` gets the outcome.
 
-        If the call meets damaged files, the task runs it again after the repair.
+        If the call encounters corrupt files, the task retries it after the repair.
         """
         task = self._call_tasks.spawn(self._answer_later(call, rest))
         if rest is not None:
@@ -263,7 +266,7 @@ class Leader(Tenure):
             except DamageError as error:
                 damage = error
             except MovedError:
-                self.renew()  # its caller never comes back to this tenure
+                self.renew()  # the caller will not return to this tenure
                 raise
             except EngineClosedError:
                 self.check()
@@ -279,7 +282,7 @@ class Leader(Tenure):
             elif not self.open:
                 await self.changed.wait()
             else:
-                await self.oracle.refresh()  # the process may have joined a moment ago
+                await self.oracle.refresh()  # the process may have only just joined
                 if incarnation_of(call.txn) not in self.oracle.members:
                     raise declared_dead()
 
@@ -290,7 +293,7 @@ class Leader(Tenure):
         return self.lease.held() and not self.quarantine
 
     def reads_at(self, timestamp: int) -> bool:
-        """Whether the engine and the pending commits have every commit up to a timestamp that was allocated."""
+        """Whether the engine and the pending commits contain every commit up to an allocated timestamp."""
         self.priority.reads += 1
         if timestamp > self._leased:
             if not self.may_read():
@@ -299,7 +302,7 @@ class Leader(Tenure):
         return timestamp >= self.machine.collected
 
     def try_newest(self, key: bytes, *, counted: bool = True) -> Entry | None:
-        """The newest committed version, if that is known without waiting (rule R2)."""
+        """Return the newest committed version, or None if that would require waiting (rule R2)."""
         try:
             commit = self.pending.on(key)
             if not self.may_read() or (commit is not None and not commit.committed):
@@ -307,25 +310,28 @@ class Leader(Tenure):
             if counted:
                 self.count(key)
             return self.newest(key) if commit is None else self._unresolved(key, commit)
-        except DamageError, LargeRowError:  # a call can wait for the repair, or read in slices
+        except DamageError, LargeRowError:  # fall back to a call, which can wait for the repair or read in slices
             return None
 
     def _unresolved(self, key: bytes, commit: PendingCommit) -> Entry | None:
-        """The version that a committed intent will become, unless it may take long to read."""
+        """Return the version that a committed intent will become, or None if reading it may be slow."""
         if commit.values is not None:
             return commit.timestamp, commit.values[key]
         intent = None if self.engine.has_large_values else intent_at(self.engine, key)
         return (commit.timestamp, intent.value) if intent is not None and intent.txn == commit.txn else None
 
     def closed_below(self, timestamp: Timestamp) -> Timestamp:
-        """The newest timestamp, up to an allocated one, whose commits are all in the engine. It takes the lease."""
+        """Return the newest timestamp, at most `timestamp`, up to which all commits are in the engine.
+
+        `timestamp` must be allocated, and the caller must hold the lease.
+        """
         self.oracle.hear(timestamp)
         for commit in self.pending.commits.values():
             timestamp = min(timestamp, Timestamp(commit.timestamp - 1) if commit.timestamp else commit.floor)
         return timestamp
 
     async def wait_for(self, commit: PendingCommit) -> None:
-        """Return when a pending commit may have changed. Raises MovedError; 57P03 when nobody can decide it."""
+        """Wait until a pending commit may have changed. Raises MovedError, or 57P03 if no leader can decide it."""
         decided = Signal()
         commit.when_decided(decided.send)
         if commit.committed:
@@ -337,7 +343,7 @@ class Leader(Tenure):
         self.check()
 
     async def replaced(self, damage: DamageError) -> None:
-        """Return when damaged files are repaired, or the tenure is over. Raises the damage when neither happens."""
+        """Wait until corrupt files are repaired or the tenure ends. Raises `damage` if neither happens."""
         end = self.now() + REPLACED_SECONDS
         while not self.over and self.engine.damage is not None:
             if self.replica.group.only_copy or not await self.changed.wait(end - self.now()):
@@ -346,7 +352,7 @@ class Leader(Tenure):
     # ---- holders and their locks -----------------------------------------------------------------
 
     def holder(self, txn: TxnId) -> Holder:
-        """A transaction's holder, which is made at its first call. Raises 40001 if the transaction is over here."""
+        """Return a transaction's holder, creating it on first use. Raises 40001 if the transaction has ended here."""
         if self.ended and txn in self.ended:
             raise lost_locks()
         found = self.holders.get(txn)
@@ -355,23 +361,23 @@ class Leader(Tenure):
         return found
 
     def expects_late_calls(self, txn: TxnId) -> bool:
-        """Whether a call of a transaction may come after the decision on its commit."""
+        """Whether a call of the transaction may arrive after its commit is decided."""
         return txn in self.repeated or txn in self.ended
 
     def check_holder(self, holder: Holder) -> None:
-        """After a wait: raise MovedError, or 40001 if the transaction was ended meanwhile."""
+        """Raise MovedError if the tenure has ended, or 40001 if the transaction has. Call this after a wait."""
         self.check()
         if self.holders.get(holder.txn) is not holder:
             raise lost_locks()
 
     def stands(self, txn: TxnId, lock_epoch: int) -> bool:
-        """Whether the transaction's process lives, and has answered every reclaim since that one (rules R4, R8)."""
+        """Whether the transaction's process is alive and has missed no reclaim since `lock_epoch` (rules R4, R8)."""
         incarnation = incarnation_of(txn)
         missed: dict[int, Timestamp] = self.machine.ledger.missed
         return incarnation in self.oracle.members and lock_epoch >= missed.get(incarnation, 0)
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
-        """Lock a row if nobody is in the way."""
+        """Lock a row without waiting. Return False on a conflict."""
         if self.meets_spans(holder.txn, key, strength) or not self.locks.acquire(key, holder.txn, strength):
             self.contended = True
             return False
@@ -379,11 +385,11 @@ class Leader(Tenure):
         return True
 
     def meets_spans(self, txn: TxnId, key: bytes, strength: LockStrength) -> bool:
-        """Whether another transaction's lock on a span keeps this one from a row."""
+        """Whether another transaction's span lock conflicts with this request for a row."""
         return len(self.spans) > 0 and spans_in_way(self, txn, key, strength) is not None
 
     def meets_stream(self, txn: TxnId, keys: Sequence[bytes]) -> bool:
-        """Whether another transaction has streamed to one of the keys. Raises DamageError."""
+        """Whether another transaction has streamed an intent to any of the keys. Raises DamageError."""
         for other in self.streams.values():
             if other.txn == txn:
                 continue
@@ -395,7 +401,7 @@ class Leader(Tenure):
         return False
 
     def give_back(self, holder: Holder, key: bytes, kept: LockStrength | None) -> None:
-        """Weaken a lock, or release it."""
+        """Downgrade a lock to `kept`, or release it if `kept` is None."""
         if kept is None:
             holder.locks.pop(key)
             if holder.claims is not None:
@@ -405,14 +411,17 @@ class Leader(Tenure):
             self.locks.downgrade(key, holder.txn, kept)
 
     def end_wait(self, txn: TxnId) -> None:
-        """Fail the call with which a transaction waits for a row here, if there is one."""
+        """Fail the transaction's call that is waiting for a row in this shard, if there is one."""
         if self.locks.waiting:
             for wait in list(self.waits.of(txn)):
                 if wait.table is self.locks:
                     wait.fail(lost_locks())
 
     def dismiss(self, txn: TxnId) -> Holder | None:
-        """Take a transaction's holder away, so that its waiting calls fail. Its locks are for `release`."""
+        """Remove and return a transaction's holder, which fails its waiting calls.
+
+        The caller must then `release` it.
+        """
         if self.repeated and txn in self.repeated:
             self.ended.add(txn)
         self.end_wait(txn)
@@ -421,13 +430,14 @@ class Leader(Tenure):
         return self.holders.pop(txn, None)
 
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
-        """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
+        """Release the locks of a dismissed holder. If there are many, do so in a task and return that task."""
         if self.spans and self.spans.pop(holder.txn, None) is not None:
-            self.note_unqueued(self.oracle.last)  # the replaced versions were forgotten with the row locks
+            # The replaced versions were not tracked, since the row locks were dropped.
+            self.note_unqueued(self.oracle.last)
         if holder.committing:
             self.changed.send()
         if len(holder.locks) > LOCKS_A_TURN:
-            self.ended.add(holder.txn)  # or the task might release what the transaction locks again
+            self.ended.add(holder.txn)  # otherwise the task might release a lock that the transaction reacquires
             return self.tasks.spawn(self._release_many(holder))
         for key in holder.locks:
             self.locks.release(key, holder.txn)
@@ -441,7 +451,7 @@ class Leader(Tenure):
             await yield_now()
 
     async def idle(self, txn: TxnId) -> None:
-        """Return when no command of a transaction is under way. Raises MovedError."""
+        """Wait until the transaction has no command in flight. Raises MovedError."""
         while not self.over and txn in self.holders and self.holders[txn].busy:
             await self.changed.wait()
         self.check()
@@ -449,14 +459,14 @@ class Leader(Tenure):
     # ---- the log ---------------------------------------------------------------------------------
 
     def prepared(self, txn: TxnId) -> Mapping[bytes, bytes | None] | None:
-        """The values of a transaction's intents, if they are in memory, so that resolving need not read them."""
+        """Return the values of a transaction's intents if they are cached, so that resolution need not read them."""
         commit = self.pending.commits.get(txn)
         return None if commit is None else commit.values
 
     def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
-        """Propose a command for the log, as `Replica.propose` does. A very large value goes ahead in fragments.
+        """Propose a command, like `Replica.propose`. A very large value is sent ahead in fragments.
 
-        If the tenure is over, the command is refused.
+        If the tenure has ended, the command is rejected.
         """
         if self.over:
             done(Outcome.REFUSED)
@@ -470,7 +480,7 @@ class Leader(Tenure):
             self.replica.propose(command, done, stored)
 
     def defer(self, command: Command, done: Done) -> None:
-        """Order a command with the next one, or in a moment."""
+        """Propose a command together with the next one, or after a short delay."""
         if self.over:
             done(Outcome.REFUSED)
         else:
@@ -483,14 +493,17 @@ class Leader(Tenure):
         return outcome
 
     def failure(self, outcome: Outcome) -> DatabaseError:
-        """The error of a command that was not applied. Unless room was missing, a new tenure finds out what is so."""
+        """Return the error for a command that was not applied.
+
+        Unless the disk was full, this also restarts the tenure, so that the next one recovers the actual state.
+        """
         if outcome is Outcome.NO_ROOM:
             return disk_full(self.oracle.full or f"the disk of node {self.host.node} is full")
         self.renew()
         return MovedError()
 
     async def log(self, command: Command, holder: Holder | None = None) -> None:
-        """Propose a command, and return when it is applied. The holder counts as busy until then.
+        """Propose a command and wait until it is applied. The holder is marked busy until then.
 
         Raises 53100 if the disk is full, and MovedError if the tenure has ended.
         """
@@ -499,7 +512,7 @@ class Leader(Tenure):
         try:
             outcome = await self.ordered(command)
         except asyncio.CancelledError:
-            self.renew()  # nobody would note what the command has done
+            self.renew()  # otherwise the command's effect would be missing from the in-memory state
             raise
         finally:
             if holder is not None:
@@ -510,14 +523,14 @@ class Leader(Tenure):
         self.check()
 
     def note_unqueued(self, timestamp: Timestamp) -> None:
-        """Note that commits up to a timestamp may have left garbage that only a sweep can find."""
+        """Record that commits up to `timestamp` may have left garbage that only a sweep can find."""
         self.unqueued_until = max(self.unqueued_until, timestamp)
 
     # ---- large work ------------------------------------------------------------------------------
 
     @property
     def occupied(self) -> bool:
-        """Whether a large transaction or a load is under way: the shard had better not be cut or handed over now."""
+        """Whether a large transaction or a load is in progress, so that splits and leader transfers should wait."""
         if self.streams or self.pending.with_spans:
             return True
         if any(len(holder.locks) > OCCUPYING for holder in self.holders.values()):
@@ -526,7 +539,7 @@ class Leader(Tenure):
 
 
 def lost_locks() -> TransactionError:
-    """The error of a transaction whose process a leader has not heard from in time."""
+    """Return the error for a transaction that lost its locks because its process did not respond in time."""
     return TransactionError(
         "could not serialize access: the transaction has lost its row locks",
         "40001",

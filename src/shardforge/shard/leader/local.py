@@ -1,7 +1,7 @@
-"""The door to a leader in this process. `shard/client/door.py` says what each step does.
+"""Implements `Door`, the direct interface to a leader in this process. `shard/client/door.py` documents its methods.
 
-Transactions and SQL reach a leader only by calls and through the door. This module also exports the few names of
-`shard/leader/` that they need for it.
+The transaction and SQL layers access a leader only through calls and this interface. This module also re-exports the
+few names from `shard/leader/` that they need.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "RUN_KEYS_MIN", "VERDICT_SECONDS", "Dr
 
 
 class LocalLeader(Door):
-    """One tenure, as the transactions of its own process see it."""
+    """One tenure's interface for transactions in the same process."""
 
     def __init__(self, leader: Leader) -> None:
         super().__init__(leader)
@@ -37,7 +37,7 @@ class LocalLeader(Door):
         return self.leader.try_newest(key)
 
     def prefetch(self, keys: Sequence[bytes]) -> None:
-        with suppress(DamageError):  # the call for that key alone waits for the repair
+        with suppress(DamageError):  # the later call for the affected key waits for the repair
             self.leader.fetch(keys)
 
     @property
@@ -72,7 +72,7 @@ class LocalLeader(Door):
     def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
         try:
             rows = newest_run(self.leader, keys) if self.leader.may_read() else []
-        except DamageError:  # the call for one key waits for the repair
+        except DamageError:  # fall back to single-key calls, which wait for the repair
             return None
         return rows if len(rows) == len(keys) else None
 
@@ -90,7 +90,7 @@ class LocalLeader(Door):
     def try_unlock(self, txn: TxnId, key: bytes, kept: LockStrength | None) -> bool:
         holder = self.leader.holders.get(txn)
         if holder is not None and self.leader.open:
-            self.leader.end_wait(txn)  # a call that was given up stays in the row's queue until its task runs
+            self.leader.end_wait(txn)  # an abandoned call stays in the row's queue until its task runs
             self.leader.give_back(holder, key, kept)
         return self.leader.open
 

@@ -1,4 +1,7 @@
-"""The calls that lock rows and give them back. A lock is answered with the row's newest committed version."""
+"""Handles the calls that acquire and release row locks. A grant includes the row's newest committed version.
+
+`shard/calls/locks.py` defines the calls, and the terms *wish*, *claim* and *guard*.
+"""
 
 from __future__ import annotations
 
@@ -42,25 +45,25 @@ VERDICT_SECONDS: Final = 2.0
 """How long NOWAIT and SKIP LOCKED wait for a transaction that is committing."""
 REMINDER_SECONDS: Final = 0.1
 _FETCHED_KEYS_MIN: Final = 4
-"""Fewer keys are sooner read one by one than sorted and read together."""
+"""With fewer keys than this, individual reads are faster than sorting the keys and reading them in a batch."""
 
 type NextKey = Callable[[bytes], tuple[int, bytes] | None]
 """Allocates a value of a serial primary key without waiting, and returns it with its row's key."""
 
 
 class _Offers:
-    """The rows that one call locks without waiting. So their order cannot cause a deadlock."""
+    """Locks the rows of one call without waiting, so the lock order cannot cause a deadlock."""
 
     def __init__(self, leader: Leader, holder: Holder) -> None:
         self._leader = leader
         self._holder = holder
         self._size = 0
         self.has_met = False
-        """Whether a proposed key has a row, or may get one from another transaction."""
+        """Whether the key of a proposed row already has a row, or may get one from another transaction."""
         self.named: list[tuple[bytes, LockStrength, Offered]] = []
 
     def take_all(self, keys: Sequence[bytes], wish: Wish) -> list[Offered]:
-        """Lock those of the keys that are free, and the rows that they name."""
+        """Lock the keys that are free, and the rows that they point to if the wish asks for that."""
         if len(keys) >= _FETCHED_KEYS_MIN:
             self._leader.fetch(keys)
         vacant, present, named = wish.vacant, wish.present, wish.named
@@ -98,7 +101,7 @@ class _Offers:
 
 
 def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
-    """The holder for a numbered call. A copy that a later call has overtaken is refused; nobody waits for it."""
+    """Return the holder for a numbered call. Reject a call that a later one has overtaken: its caller has moved on."""
     holder = leader.holder(txn)
     if step < holder.step:
         raise lost_locks()
@@ -108,7 +111,7 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
 
 
 def lock_each(leader: Leader, call: LockEach) -> GrantedEach:
-    """Lock the rows that are free, each as its wish says."""
+    """Lock the rows that are free, each according to its wish."""
     offers = _Offers(leader, _at_step(leader, call.txn, call.step))
     parts: list[list[Offered]] = []
     for wish, keys in call.parts:
@@ -119,7 +122,7 @@ def lock_each(leader: Leader, call: LockEach) -> GrantedEach:
 
 
 def lock_first(leader: Leader, call: LockFirst) -> FirstLocked:
-    """Lock the first free rows. A copy of the call gets the same ones, although others may have become free."""
+    """Lock the first free rows. A retry gets the same rows, even if others have become free since."""
     holder = _at_step(leader, call.txn, call.step)
     if holder.chosen is None or holder.chosen[0] != call.step:
         holder.chosen = call.step, FirstLocked(leader.lock_epoch, _first_free(leader, holder, call))
@@ -127,7 +130,7 @@ def lock_first(leader: Leader, call: LockFirst) -> FirstLocked:
 
 
 def _first_free(leader: Leader, holder: Holder, call: LockFirst) -> list[Entry | None]:
-    """Go through the rows until enough are locked, or until one needs a wait, which only `LockRow` can do."""
+    """Lock rows in order until there are enough, or until one requires waiting, which only `LockRow` can do."""
     txn, strength, left, size = call.txn, call.strength, call.count, 0
     rows: list[Entry | None] = []
     for key in call.keys:
@@ -143,13 +146,13 @@ def _first_free(leader: Leader, holder: Holder, call: LockFirst) -> list[Entry |
             break
         elif newest is not None or list(leader.locks.holders_against(key, txn, strength)):
             rows.append(None)
-        else:  # nobody holds it, but its version is not known at once
+        else:  # the row is not locked, but its version cannot be read without waiting
             break
     return rows
 
 
 def lock_run(leader: Leader, call: LockRun) -> RunLocked:
-    """Lock all of the rows, unless one has changed or another transaction is in the way."""
+    """Lock all the rows, or none if any has changed or is held by another transaction."""
     holder, keys = _at_step(leader, call.txn, call.step), call.keys
     versions: list[int] | None = None
     if is_run_free(leader, call.txn, keys, call.strength) and not leader.pending.has_any(keys):
@@ -165,7 +168,7 @@ def lock_run(leader: Leader, call: LockRun) -> RunLocked:
 
 
 def is_run_free(leader: Leader, txn: TxnId, keys: Sequence[bytes], strength: LockStrength) -> bool:
-    """Whether no other transaction holds one of many rows. This one may, after a restart or a copy of its call."""
+    """Whether no other transaction holds any of the rows. This one may, after a restart or a duplicate call."""
     locks = leader.locks
     if not locks.are_free(keys) and any(other != txn for key in keys for other, _ in locks.holders(key)):
         return False
@@ -184,7 +187,7 @@ def take_run(
 
 
 def lock_next(leader: Leader, call: LockNext) -> NextLocked:
-    """Take a sequence's value and lock its key. A copy of the call gets the same value."""
+    """Allocate a sequence value and lock its key. A retry gets the same value."""
     holder = _at_step(leader, call.txn, call.step)
     if holder.allocated is None or holder.allocated[0] != call.step:
         allocated, span = leader.sql.next_key(call.serial), leader.descriptor.span
@@ -195,13 +198,13 @@ def lock_next(leader: Leader, call: LockNext) -> NextLocked:
 
 
 def lock_claims(leader: Leader, call: LockClaims) -> ClaimsLocked:
-    """Lock claims and list those of the others in one step, so that only the later of two writers sees the other."""
+    """Atomically lock claims and list other transactions' claims, so only the later of two writers sees the other."""
     holder = _at_step(leader, call.txn, call.step)
     return ClaimsLocked(leader.lock_epoch, [_claim_under(leader, holder, guard, keys) for guard, keys in call.guards])
 
 
 def _claim_under(leader: Leader, holder: Holder, guard: bytes, keys: Sequence[bytes]) -> list[bytes] | None:
-    newest = leader.try_newest(guard)  # a pending commit stands for an exclusive lock that may be lost
+    newest = leader.try_newest(guard)  # a pending commit implies an exclusive lock, which may have been lost
     if newest is None or leader.descriptor.span.end.startswith(guard):
         return None
     if not leader.take(holder, guard, LockStrength.KEY_SHARE, newest[0]):
@@ -219,7 +222,7 @@ def _claim_under(leader: Leader, holder: Holder, guard: bytes, keys: Sequence[by
 
 
 def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Granted]:
-    """Wait for the lock, and then for a commit that is pending on the row. Raises 40P01, and 55P03 at the timeout."""
+    """Wait for the lock, and then for any pending commit on the row. Raises 40P01, or 55P03 on timeout."""
     holder = _at_step(leader, call.txn, call.step)
     newest = leader.try_newest(call.key)
     if newest is not None:
@@ -249,7 +252,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
 
 
 async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
-    """Return with the lock, after the transactions whose spans are in the way, and after the row's queue."""
+    """Acquire the lock, waiting first for conflicting span locks and then in the row's queue."""
     key, txn, waits, now = call.key, call.txn, leader.waits, leader.now
     began = now()
     while True:
@@ -260,7 +263,7 @@ async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
             return
         left_ms = max(1, call.timeout_ms - int((now() - began) * 1000)) if call.timeout_ms else 0
         awaited, strength = (key, call.strength) if spans is None else (spans.key, LockStrength.KEY_SHARE)
-        # A grant may come in the moment in which the holder ends.
+        # Record the key before waiting, because the lock may be granted just as the transaction ends.
         holder.locks[awaited] = holder.locks.get(awaited) or 0
         try:
             await waits.wait(leader.locks, awaited, txn, strength, left_ms, began_us=call.began_us)
@@ -271,7 +274,7 @@ async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
 
 
 def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> list[Holder]:
-    """Those who keep a request from a row, if all of them may have told their clients that they are over."""
+    """Return the conflicting holders if all may already have acknowledged COMMIT to their clients, otherwise []."""
     found: list[Holder] = []
     for other in leader.locks.holders_against(key, txn, strength):
         holder = leader.holders.get(other)
@@ -282,15 +285,15 @@ def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockSt
 
 
 async def _commits_ended(leader: Leader, call: LockRow) -> None:
-    """Wait for the `Finish` of committing holders. They wait for no lock, so this closes no cycle."""
+    """Wait for the `Finish` of committing holders. They wait for no locks, so this cannot deadlock."""
     now = leader.now
     end = now() + VERDICT_SECONDS
     while not leader.over and (holders := _committing_holders(leader, call.txn, call.key, call.strength)):
-        if now() > end:  # so slow a commit frees its locks before it answers
+        if now() > end:  # a commit this slow releases its locks before responding to its client
             for holder in holders:
                 holder.committing = False
             return
-        leader.contended = True  # `orphans` ends a holder whose `Finish` is lost
+        leader.contended = True  # makes `orphans` end a holder whose `Finish` was lost
         await leader.changed.wait(REMINDER_SECONDS)
 
 
@@ -301,11 +304,11 @@ def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
 
 
 async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
-    """The answer for a row that others hold, if the call does not wait for such a row."""
+    """Return the result for a contended row if the call's policy is not to wait for it, or None to wait."""
     if call.wait is LockWaitPolicy.NEVER:
         return ABSENT
     if call.wait is LockWaitPolicy.FOR_ROW:
-        # A row that is there is waited for at once: requests keep their order while its holder commits.
+        # Queue for an existing row immediately, so that requests keep their order while its holder commits.
         with suppress(LargeRowError):
             if leader.newest(call.key)[1] is None:
                 newest = await version_of(leader, call.key, INFINITY)
@@ -325,10 +328,10 @@ def _is_staying(leader: Leader, txn: TxnId, key: bytes) -> bool:
 
 
 def lock_spans(leader: Leader, call: LockSpans) -> Done:
-    """Let spans stand for a transaction's row locks, and for the keys that it has streamed. It waits for nobody."""
+    """Replace a transaction's row locks and its list of streamed keys with spans. It never waits."""
     holder = _at_step(leader, call.txn, call.step)
     hold_spans(leader, holder, call.locks)
-    # A late copy must not forget what COMMIT has prewritten.
+    # A late duplicate must not discard keys that COMMIT has prewritten.
     if call.written and holder.streamed is not None and not holder.busy and call.txn not in leader.pending.commits:
         holder.written = KeySpans(call.written)
         holder.streamed.clear()
@@ -336,7 +339,7 @@ def lock_spans(leader: Leader, call: LockSpans) -> Done:
 
 
 def unlock(leader: Leader, call: Unlock) -> Done:
-    """Give locks back, unless a later step has taken them again."""
+    """Release or downgrade locks, unless a later step has overtaken this call."""
     if call.txn not in leader.holders:
         return DONE
     holder = _at_step(leader, call.txn, call.step)
@@ -346,7 +349,7 @@ def unlock(leader: Leader, call: Unlock) -> Done:
 
 
 def withdraw(leader: Leader, call: Withdraw) -> Done:
-    """Unlock, and also take back the named rows of a call whose answer nobody has seen, unless a later call came."""
+    """Unlock, and also restore the rows that an abandoned call locked through entries, unless a later call came."""
     holder = leader.holders.get(call.txn)
     if holder is not None and holder.named is not None and holder.named[0] == holder.step == call.withdrawn:
         for key, before in holder.named[1].items():

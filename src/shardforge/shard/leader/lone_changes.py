@@ -1,12 +1,12 @@
-"""A lone change is a whole transaction in one call: the leader locks its row, computes the new one, and commits.
+"""Executes *lone changes*: single-row transactions that the leader locks, computes and commits in one call.
 
-The lone changes of a turn are one batch, with one holder of their locks, one pending commit and one command. Each has a
-timestamp of its own, in the order of their arrival, so a change may build on an earlier one of its batch. A change
-waits for an earlier batch, and for a transaction that has its row (`lone_waits`). Whatever else is in its way declines
-it, and its sender takes the ordinary way.
+The lone changes of one round of group commit (a *turn*) form a batch, with one lock holder, one pending commit and one
+command. Each change gets its own timestamp in order of arrival, so it may depend on an earlier change of its batch. A
+change waits for an earlier batch, or for a transaction that holds its row (`lone_waits`). On any other conflict the
+change is *declined*: it has no effect, and its sender falls back to the general path.
 
-Invariant: only the first copy of a call is carried out, and all copies get its answer (`receipts`). The locks
-never leave the tenure, so no lock reclaim knows of them (rule R4).
+Invariant: a call is executed at most once, and all duplicates get the same answer (`receipts`). The locks exist only
+within the tenure, so lock reclaims do not involve them (rule R4).
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
 
 CHANGE_BYTES_MAX: Final = 1 << 16
-"""A change whose writes and result are larger is declined."""
+"""A change is declined if its writes and result exceed this size."""
 
 
 class Draft(Later[ChangeAnswer]):
-    """One lone change. It notes locks and writes while it is computed, and takes none before that has succeeded."""
+    """One lone change. It buffers its locks and writes during computation, and applies them only on success."""
 
     def __init__(self, leader: Leader, call: ChangeRow) -> None:
         super().__init__()
@@ -58,27 +58,27 @@ class Draft(Later[ChangeAnswer]):
         self.key: bytes = call.key
         self.call = call
         self.began_us: int | None = call.began_us
-        """None: it is declined where it would have to wait for another transaction."""
+        """The transaction's start time. If None, the change is declined instead of waiting for another transaction."""
         self.writes: list[KeyValue] = []
         self.locks: list[tuple[bytes, LockStrength, int]] = []
         self.result = b""
         self.blocker: TxnId | None = None
-        """The transaction or batch that was in its way."""
+        """The transaction or batch that blocked the change."""
         self.obstacle: Obstacle | None = None
-        """What it would have to wait for, if the blocker is in the way of its own row."""
+        """What the change would have to wait for, if the conflict is on its own row."""
         self.lone_wait: LoneWait | None = None
         self.dependent = False
-        """Whether it has read what its batch has yet to commit."""
+        """Whether the change has read an uncommitted write of its batch."""
         self._leader = leader
 
     def read(self, key: bytes) -> bytes | None:
-        """The newest value of a key. Raises DeclinedError."""
+        """Return the newest value of a key. Raises DeclinedError."""
         return self._newest(key)[1]
 
     def lock(self, key: bytes, strength: LockStrength) -> bytes | None:
-        """Return the newest value of a key, and have the key locked until the commit. Raises DeclinedError."""
+        """Return the newest value of a key, and request a lock on it until the commit. Raises DeclinedError."""
         leader, batch = self._leader, self._leader.lone.gathering
-        # Spans come first, because they no longer stop whoever has got the row from its queue.
+        # Check span locks first, because they no longer block a transaction that was granted the row from its queue.
         spans = spans_in_way(leader, self.txn, key, strength) if leader.spans else None
         if spans is not None:
             raise self._blocked(key, spans.txn, (spans.key, LockStrength.KEY_SHARE))
@@ -110,7 +110,7 @@ class Draft(Later[ChangeAnswer]):
         return DeclinedError()
 
     def stop_waiting(self) -> None:
-        """Decline the change if it waits for another transaction, now or later."""
+        """Decline the change if it is waiting for another transaction, and prevent future waits."""
         self.began_us = None
         if self.lone_wait is not None:
             self.lone_wait.decline()
@@ -121,28 +121,29 @@ type Compute = Callable[[Any, Draft], bytes | ChangeDeclined]
 
 
 class Batch(Writer):
-    """The lone changes of one entry. All of them are committed, or none. It goes by the id of the first."""
+    """The lone changes of one log entry, which commit atomically. The batch uses the id of its first change."""
 
     def __init__(self, leader: Leader, txn: TxnId) -> None:
         self.leader = leader
         self.txn = txn
         self.locks: KeyTable[int] = KeyTable()
-        """Its rows, each with the version that the next write replaces."""
+        """The locked rows, each with the version that the next write replaces."""
         self.values: dict[bytes, bytes | None] = {}
         self.size = 0
         self.waiting: list[Draft] = []
-        """The changes that are computed once it has ended."""
+        """The changes to recompute when this batch ends."""
         self._drafts: list[Draft] = []
         self._made: dict[TxnId, ChangeMade] = {}
         self._receipt = b""
 
     def add(self, draft: Draft) -> None:
-        """Take the locks and writes of a change that was just computed."""
+        """Acquire the locks and add the writes of a change that was just computed."""
         wait = draft.lone_wait
         if wait is not None:
             wait.pass_row_to(self.txn)
         for key, strength, version in draft.locks:
-            if not self.leader.locks.acquire(key, self.txn, strength):  # a batch with the row passes an overdue waiter
+            # A batch that already holds the row bypasses an overdue waiter.
+            if not self.leader.locks.acquire(key, self.txn, strength):
                 assert not list(self.leader.locks.holders_against(key, self.txn, strength)), "the draft found it free"
                 self.leader.locks.impose(key, self.txn, strength)
             self.locks[key] = version
@@ -151,11 +152,11 @@ class Batch(Writer):
         self._drafts.append(draft)
         if self.leader.load.sample is not None:
             self.leader.load.sample.add_commit([write[0] for write in draft.writes], ())
-        if wait is not None:  # last, or a waiter behind it could get a lock that conflicts with those above
+        if wait is not None:  # must come last, or the next waiter could get a lock that conflicts with those above
             wait.close()
 
     def prewrite(self) -> int:
-        """Set the pending commit before the timestamps are allocated (rule R1)."""
+        """Add the pending commit before the timestamps are allocated (rule R1)."""
         leader, keys = self.leader, list(self.values)
         if leader.lone.gathering is self:
             leader.lone.gathering = None
@@ -166,7 +167,7 @@ class Batch(Writer):
         return len(self._drafts)
 
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Order the command, unless the roster of the allocation lacks a sender (rule R8)."""
+        """Propose the command, unless a sender is missing from the roster that came with the timestamps (rule R8)."""
         leader = self.leader
         if leader.over or not all(draft.sender in leader.oracle.members for draft in self._drafts):
             self._end()
@@ -185,7 +186,7 @@ class Batch(Writer):
         leader.propose(CommitEach(leader.term, writes, times, receipt), self._ordered)
 
     def fail(self, error: DatabaseError) -> None:
-        """There are no timestamps. The ordinary way tells the clients why."""
+        """Decline all changes because the allocation failed. The general path reports the cause to the clients."""
         self._end()
 
     def _ordered(self, outcome: Outcome) -> None:
@@ -196,7 +197,7 @@ class Batch(Writer):
         elif outcome is Outcome.NO_ROOM:
             leader.receipts.vacant.append(self._receipt)
         else:
-            leader.renew()  # the next tenure finds the receipt, or knows that there is none
+            leader.renew()  # the next tenure learns the outcome from the presence of the receipt
         self._end()
 
     def _announce(self) -> None:
@@ -211,7 +212,7 @@ class Batch(Writer):
                     self.locks[key] = timestamp
 
     def _end(self) -> None:
-        """Free the rows, and answer. A change without a receipt is declined."""
+        """Release the locks and respond. Changes without a receipt are declined."""
         leader, lone = self.leader, self.leader.lone
         if leader.over or lone.batches.pop(self.txn, None) is None:
             return
@@ -219,7 +220,7 @@ class Batch(Writer):
             leader.pending.remove(commit)
         for key in self.locks:
             leader.locks.release(key, self.txn)
-        for draft in self.waiting:  # first, because an answered client may send its next change at once
+        for draft in self.waiting:  # first, because a client may send its next change as soon as it has a response
             lone.compute_again(draft)
         for draft in self._drafts:
             lone.conclude(draft, leader.receipts.answers.get(draft.txn, DECLINED))
@@ -227,14 +228,14 @@ class Batch(Writer):
 
 
 class LoneChanges:
-    """The lone changes of one tenure that have no answer yet."""
+    """Tracks one tenure's lone changes in progress."""
 
     def __init__(self, leader: Leader, turns: Turns) -> None:
         self._turns = turns
         self.running: dict[TxnId, Draft] = {}
         self.batches: dict[TxnId, Batch] = {}
         self.gathering: Batch | None = None
-        """The batch that takes further changes until the next turn."""
+        """The batch that accepts more changes until the next turn."""
         self._leader = leader
         self._start: bytes = leader.descriptor.span.start
         self._end: bytes = leader.descriptor.span.end
@@ -244,7 +245,7 @@ class LoneChanges:
         return self._start <= key < self._end
 
     def compute(self, draft: Draft) -> None:
-        """Compute a change. It then joins the gathering batch, waits, or has its answer."""
+        """Compute a change. It then joins the open batch, waits, or is answered immediately."""
         leader = self._leader
         if leader.over:
             return
@@ -257,19 +258,19 @@ class LoneChanges:
             self._wait(draft, draft.blocker)
         elif not isinstance(result, bytes):
             self.conclude(draft, result)
-        elif not draft.writes:  # this answer is a read, which must not rest on what may never be committed
+        elif not draft.writes:  # this answer is a read, so it must not depend on uncommitted writes
             self.conclude(draft, DECLINED if draft.dependent else ChangeMade(Timestamp(0), result))
         else:
             draft.result = result
             self._gather(draft)
 
     def compute_again(self, draft: Draft) -> None:
-        """Compute a change that has waited, from the rows as they are now."""
+        """Recompute a change that has waited, against the current rows."""
         draft.writes, draft.locks, draft.blocker, draft.dependent = [], [], None, False
         self.compute(draft)
 
     def _wait(self, draft: Draft, blocker: TxnId) -> None:
-        """Let a change wait for what is in its way, or decline it."""
+        """Make a change wait for its blocker, or decline it."""
         wait, obstacle, began_us = draft.lone_wait, draft.obstacle, draft.began_us
         if wait is not None and wait.is_waiting:
             return
@@ -295,10 +296,10 @@ class LoneChanges:
         if batch.txn == draft.txn:
             self._leader.allocation.add(batch)
         else:
-            self._turns.want()  # the pace of turns follows the number of changes
+            self._turns.want()  # the pacing of turns depends on the number of changes
 
     def conclude(self, draft: Draft, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
-        """Answer a change for good, also one that has written nothing. Only the first copy gets the `refusal`."""
+        """Record a change's final answer, even if it wrote nothing. Only the original call gets the `refusal`."""
         self.running.pop(draft.txn, None)
         self._leader.receipts.answers[draft.txn] = answer
         if draft.lone_wait is not None:
@@ -308,19 +309,19 @@ class LoneChanges:
         draft.settle(answer if refusal is None else refusal)
 
     def stop_dead_waiters(self) -> None:
-        """Take the changes of dead processes out of the queues. They would make their batches fail (rule R8)."""
+        """Remove the changes of dead processes from the lock queues. They would make their batches fail (rule R8)."""
         for draft in self.running.values():
             if draft.sender not in self._leader.oracle.members:
                 draft.stop_waiting()
 
     def end(self) -> None:
-        """The tenure is over, so the senders ask the next leader for their receipts."""
+        """Fail all running changes at the end of the tenure. Their senders ask the next leader for the receipts."""
         while self.running:
             self.running.popitem()[1].settle(MovedError())
 
 
 def change_row(leader: Leader, call: ChangeRow) -> Handled[ChangeAnswer]:
-    """Begin a lone change, unless the call is a copy."""
+    """Start a lone change, unless the call is a duplicate."""
     for confirmed in call.confirmed:
         leader.receipts.confirm(confirmed)
     txn: TxnId = call.txn
@@ -333,13 +334,13 @@ def change_row(leader: Leader, call: ChangeRow) -> Handled[ChangeAnswer]:
 
 
 async def find_receipt(leader: Leader, call: ChangeRow | FindReceipt) -> ChangeAnswer:
-    """The answer of a lone change, once it has ended. One that has not arrived is declined from now on."""
+    """Wait for a lone change to end, and return its answer. A change that has not arrived is declined permanently."""
     if isinstance(call, FindReceipt) and call.txn in leader.lone.running:
         leader.lone.running[call.txn].stop_waiting()
     while call.txn in leader.lone.running:
         await leader.changed.wait()
     leader.check()
-    if incarnation_of(call.txn) not in leader.oracle.members:  # its receipt may have gone
+    if incarnation_of(call.txn) not in leader.oracle.members:  # its receipt may have been removed
         raise declared_dead()
     if call.txn not in leader.receipts.answers and not leader.receipts.whole:
         raise StorageError(f"the receipts of shard {leader.replica.id} cannot be read", "XX001")

@@ -1,9 +1,10 @@
-"""A lone change waits at its leader for a row that another transaction holds, or is committing.
+"""Makes a lone change (`lone_changes`) wait for a row that another transaction holds or is committing.
 
-The change stands in the row's queue under its own id, as any transaction does. So the order of waiters, `pg_locks` and
-the search for deadlocks need no rule for it. When it gets the row, the lone changes right behind it join its batch.
+The change waits in the row's queue under its own transaction id, like any transaction. So queue order, `pg_locks` and
+deadlock detection need no special case for it. When it gets the row, the lone changes directly behind it join its
+batch.
 
-Invariant: a change that waits has had no effect, so it can still be declined. It holds no lock while it waits for one.
+Invariant: a waiting change has had no effect, so it can still be declined. It holds no lock while it waits for one.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ if TYPE_CHECKING:
     from shardforge.shard.leader.lone_changes import Draft
 
 COMMIT_SECONDS: Final = 1.0
-"""A change waits this long for a pending commit. The ordinary way then finds out why that is not decided."""
+"""How long a change waits for a pending commit. It then falls back to the general path, which finds the cause."""
 
 type Obstacle = tuple[bytes, LockStrength] | PendingCommit
-"""The lock that a change has to get, or the commit that has to end, before the change is computed again."""
+"""The lock that a change must acquire, or the commit that must end, before the change is recomputed."""
 Ending = ChangeDeclined | DatabaseError | None
-"""How a wait ends: with the change's answer, or with None if the change is computed again."""
+"""The result of a wait: the change's answer, or None if the change should be recomputed."""
 
 
 def has_row(leader: Leader, key: bytes) -> bool:
@@ -45,23 +46,23 @@ def has_row(leader: Leader, key: bytes) -> bool:
 
 
 class LoneWait:
-    """The waits of one lone change, from its first obstacle until it joins a batch or has its answer."""
+    """The wait state of one lone change, from its first conflict until it joins a batch or is answered."""
 
     def __init__(self, leader: Leader, draft: Draft) -> None:
         self.is_waiting = False
         self._leader = leader
         self._draft = draft
         self._number = 0
-        """The number of the present wait. The callbacks of an earlier one may still come."""
+        """Identifies the current wait, so that late callbacks of earlier waits can be ignored."""
         self._deadline = 0.0
-        """When `lock_timeout` runs out. It counts from the first wait for a lock."""
+        """When `lock_timeout` expires, measured from the first lock wait."""
         self._timer: asyncio.TimerHandle | None = None
         self._leave_queue: Callable[[], None] | None = None
         self._key: bytes = draft.key
-        """The key of the last lock that it has asked for: its row, or the key that stands for spans."""
+        """The key of the last lock requested: the change's row, or the key that represents a span lock."""
 
     def begin(self, obstacle: Obstacle, began_us: int) -> None:
-        """Wait for an obstacle that is in the change's way at this moment."""
+        """Start waiting for an obstacle that currently blocks the change."""
         leader, txn, loop = self._leader, self._draft.txn, asyncio.get_running_loop()
         self.is_waiting = True
         self._number += 1
@@ -79,11 +80,11 @@ class LoneWait:
         self._leave_queue = leader.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
 
     def decline(self) -> None:
-        """End the present wait, if there is one, and decline the change."""
+        """End the current wait, if there is one, and decline the change."""
         self._end(self._number, DECLINED)
 
     def _end(self, number: int, ending: Ending) -> None:
-        """The change goes on in the loop's next iteration, because the caller is amid a commit or a release."""
+        """End a wait. The change resumes in the next loop iteration, as the caller is inside a commit or a release."""
         if self.is_waiting and number == self._number:
             self._stop()
             asyncio.get_running_loop().call_soon(self._go_on, ending)
@@ -111,7 +112,7 @@ class LoneWait:
             leader.lone.conclude(draft, DECLINED, ending)
 
     def _gather_followers(self) -> None:
-        """If the gathering batch has the row, let the lone changes at the head of the row's queue join it."""
+        """If the open batch holds the row, add the lone changes at the head of the row's queue to that batch."""
         leader, lone, key = self._leader, self._leader.lone, self._draft.key
         while lone.gathering is not None and key in lone.gathering.locks:
             first = leader.locks.first_waiter(key)
@@ -119,11 +120,12 @@ class LoneWait:
             if follower is None:
                 return
             lone.compute_again(follower)
-            if follower.lone_wait is not None:  # it needs a stronger lock than the batch can get, and keeps its place
+            # It needs a stronger lock than the batch can get, and keeps its position in the queue.
+            if follower.lone_wait is not None:
                 return
 
     def pass_row_to(self, batch: TxnId) -> None:
-        """Let a batch hold the change's row, without a moment in which the next waiter could get it."""
+        """Transfer the change's row lock to a batch atomically, so that the next waiter cannot acquire it."""
         locks, key, txn = self._leader.locks, self._draft.key, self._draft.txn
         held = locks.holds(key, txn)
         if held is not None and batch != txn:
@@ -131,6 +133,6 @@ class LoneWait:
             locks.release(key, txn)
 
     def close(self) -> None:
-        """The change waits no more."""
+        """Stop waiting and detach from the change."""
         self._stop()
         self._draft.lone_wait = None

@@ -1,8 +1,9 @@
-"""What lost processes and lost messages leave in a shard: locks, pending commits, intents, records and receipts.
+"""Cleans up what crashed processes and lost messages leave in a shard.
 
-A leader asks the processes of its older holders whether these still live. Where somebody is kept waiting, that is a
-reclaim: a process that does not answer loses its locks. Intents without a holder end as their record says, which
-becomes "aborted" if there is none (rule R5).
+That includes locks, pending commits, intents, commit records and the receipts of lone changes. The leader asks the
+processes of long-lived lock holders whether those transactions are still running. If other transactions are waiting,
+the request counts as a lock reclaim: a process that does not respond loses its locks. Intents without a holder are
+resolved according to their commit record, and aborted if there is none (rule R5).
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ from shardforge.storage.engine import Sparse
 
 TICK_SECONDS: Final = 0.25
 OLD_TICKS: Final = 2
-"""A holder that has lived through so many ticks is asked for, if somebody waits in its shard."""
+"""The age in ticks at which the leader checks that a lock holder is still alive, if the shard has waiters."""
 QUIET_TICKS: Final = 12
-"""Otherwise it is asked for once in so many ticks."""
+"""The interval in ticks between such checks if there are no waiters."""
 RECEIPTS_SECONDS: Final = 2.0
-"""A sender that has not confirmed an answer in this time is asked whether it has it."""
+"""If a sender has not confirmed a lone change within this time, the leader asks whether it got the answer."""
 STRAYS_SECONDS: Final = 5.0
 LATE_MAX: Final = 100_000
-"""A leader that remembers more transactions for their late calls begins a new tenure, which needs none of them."""
+"""A leader that tracks more transactions than this to reject late calls starts a new tenure, which clears them."""
 
 
 class Orphans:
-    """One tenure's watch. Each job runs once at a time, and a later look repeats one that has failed."""
+    """One tenure's cleanup jobs. At most one instance of each job runs, and a later tick retries a failed job."""
 
     def __init__(self, leader: Leader, client: ShardClient, calls: Calls) -> None:
         self._leader = leader
@@ -57,12 +58,12 @@ class Orphans:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing can become due before the next call, entry or change of the roster."""
+        """Whether no cleanup can become due before the next call, log entry or roster change."""
         leader = self._leader
         return leader.open and not (self._jobs or leader.holders or leader.pending.commits)
 
     def tick(self) -> None:
-        """Begin what is due."""
+        """Start the cleanup jobs that are due."""
         leader = self._leader
         if not leader.open:
             return
@@ -113,12 +114,13 @@ class Orphans:
 
     async def _drop(self, txn: TxnId) -> None:
         leader = self._leader
-        await leader.oracle.reach(INFINITY)  # it may have committed at a reserved timestamp, which its locks outlast
+        await leader.oracle.reach(INFINITY)  # it may have committed at a reserved timestamp; hold its locks until then
         await leader.idle(txn)
         commit = leader.pending.commits.get(txn)
         if commit is None or commit.phase is Phase.PREWRITTEN:
             await finish_slowly(leader, txn, ABORTED, ahead=False)
-        elif (holder := leader.dismiss(txn)) is not None:  # it may have committed: its intents keep writers waiting
+        # It may have committed. Its intents keep blocking writers until they are resolved.
+        elif (holder := leader.dismiss(txn)) is not None:
             leader.release(holder)
 
     def _settle_intents(self) -> None:
@@ -159,7 +161,10 @@ class Orphans:
             leader.has_strays |= not swept
 
     async def sweep_records(self) -> bool:
-        """Remove the records of transactions that have ended everywhere; whether only their processes' are left."""
+        """Remove the commit records of transactions that have ended in all shards.
+
+        Return True if every remaining record will be removed by its own process.
+        """
         leader, span = self._leader, self._leader.descriptor.span
         found: list[mvcc.Record] = await run_preemptible(
             list, mvcc.records(Sparse(leader.engine), span.start, span.end)
@@ -180,5 +185,5 @@ class Orphans:
 
 
 async def pending_in(client: ShardClient, spans: Iterable[Bounds]) -> set[TxnId]:
-    """The transactions with pending commits or intents in the spans' shards. Their records have to stay."""
+    """Return the transactions with pending commits or intents in the spans' shards. Their records must be kept."""
     return {txn for _, pending in await client.ask_over(spans, ListPending()) for txn in pending.txns}

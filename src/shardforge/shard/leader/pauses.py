@@ -1,4 +1,4 @@
-"""A moment without large work, in which a shard can be split or merged. Small commits go on meanwhile."""
+"""Pauses bulk loads and large transactions so that a shard can be split or merged. Small commits continue."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from shardforge.shard.leader.leader import Leader
 
 POLL_SECONDS: Final = 0.01
 LOADS_SECONDS_MAX: Final = 120.0
-"""How long new loads are held back for those under way."""
+"""The maximum time for which new loads are held back while running loads finish."""
 
 
 def has_open_stream(leader: Leader) -> bool:
-    """Whether a large transaction has intents in the shard and is not committing: only its client can end it."""
+    """Whether a large transaction has intents in the shard and is not committing, so only its client can end it."""
     return any(txn not in leader.pending.commits for txn in leader.streams)
 
 
 @asynccontextmanager
 async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
-    """Wait until no load and no large transaction is under way, and let none begin while this lasts.
+    """Wait until no load or large transaction is running, and block new ones until the context exits.
 
-    Nobody is held back for a transaction that is still open. Raises 57P03 when one is open after so many seconds.
+    New work is not held back while a large transaction is still open. Raises 57P03 if one is open after `seconds`.
     """
     began = leader.now()
     leader.pausing_loads += 1
@@ -44,12 +44,12 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
 
 
 async def load_admitted(leader: Leader, txn: TxnId) -> None:
-    """Return when a load or a large transaction may begin in the shard. Raises MovedError."""
+    """Wait until a load or a large transaction may start in the shard. Raises MovedError."""
     while leader.pausing_loads and not has_open_stream(leader) and txn not in leader.streams and not _awaited(leader):
         await leader.clock.sleep(POLL_SECONDS)
         leader.check()
 
 
 def _awaited(leader: Leader) -> bool:
-    """Whether the pause waits for nothing but many locks, which may be those of the load that it holds back."""
+    """Whether the pause is waiting only for a holder of many locks, which may be the very load that it holds back."""
     return leader.occupied and not leader.pending.commits

@@ -1,7 +1,7 @@
-"""The calls that a quarantined leader still answers (`shard/host/quarantine.py`). All others fail with XX001.
+"""Lists the calls that a quarantined leader still serves. All others fail with XX001.
 
-Every read, lock, commit, feed and backup needs a call to the leader, or `Leader.may_read` in the leader's process.
-So a new kind of call is refused until somebody lists it here.
+See `shard/host/quarantine.py`. Every read, lock, commit, feed and backup needs a call to the leader, or
+`Leader.may_read` in the leader's process. A new call type is rejected by default, until it is listed here.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from shardforge.shard.calls.reads import ScanPastDamage, ScanSpans
 from shardforge.shard.calls.stored import AskTally, Describe, LandmarksIn, Measure
 
 _ENDINGS: Final = (Finish, ForgetRecords, Inquire, ListPending, Settle, UndoPrewrite, Unlock, FindReceipt)
-"""Other shards would wait for the outcomes of transactions for ever."""
+"""Without these calls, other shards would wait forever for the outcomes of transactions."""
 _ESTIMATES: Final = (Describe, Measure, AskTally, LandmarksIn)
 ANSWERED: Final = frozenset[type]((*_ENDINGS, *_ESTIMATES, ScanPastDamage))
 
 
 def refusal(shard: ShardId, reason: str, *, is_own: bool = True) -> StorageError:
-    """Return the error of a quarantined shard. Unless the quarantine `is_own`, it is that of the meta shard."""
+    """Return the error for a quarantined shard. If `is_own` is false, the quarantine comes from the meta shard."""
     return StorageError(
         f"shard {shard} is quarantined, because its rows may be wrong: {reason}",
         "XX001",

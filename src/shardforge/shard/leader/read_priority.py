@@ -1,7 +1,8 @@
-"""Reads go before the steps of a resolution. They share one thread, and only the reads have a client that waits.
+"""Gives reads priority over intent resolution. They share one thread, and only reads have a waiting client.
 
-A query is often a chain of short reads. Without a pause, each of them would wait for a whole step.
-Invariant: a process makes a step for each resolving transaction about once in `PAUSE_SECONDS`, however many reads come.
+A query is often a chain of short reads. Without pauses between resolution steps, each read would wait for a whole step.
+
+Invariant: each resolving transaction makes a step about once per `PAUSE_SECONDS`, regardless of the read load.
 """
 
 from __future__ import annotations
@@ -15,17 +16,17 @@ from shardforge.shard.locks.pending import PendingCommit
 
 PAUSE_SECONDS: Final = 0.008
 STEP_PARTS: Final = 3
-"""Beside reads, a step has a third of its keys, because a read may have to wait for a whole one."""
+"""While reads are active, a step has a third of the usual keys, because a read may have to wait for a whole step."""
 RECENT_NS: Final = 50_000_000
-"""For this long after a read, more are expected. A client pauses between its queries."""
+"""How long after a read more reads are expected. Clients pause between queries."""
 
 
 class ReadPriority:
-    """The pauses of all resolutions of one process. They follow each other, so reads pass between any two steps."""
+    """Paces all resolutions of one process. Their pauses are serialized, so reads can run between any two steps."""
 
     def __init__(self, clock: Clock) -> None:
         self.reads = 0
-        """It rises whenever a leader of this process is read."""
+        """Incremented on every read of a leader in this process."""
         self._seen = 0
         self._expected_until_ns = 0
         self._clock = clock
@@ -33,14 +34,14 @@ class ReadPriority:
         self._waiting: list[TxnId] = []
 
     def is_due(self, commit: PendingCommit | None) -> bool:
-        """Whether the next step should wait, and be short. Whoever waits for its commit goes before the reads."""
+        """Whether the next step should be delayed and shortened. Waiters on the commit take priority over reads."""
         now_ns = self._clock.monotonic_ns()
         if self.reads != self._seen or (commit is not None and commit.is_scanned):
             self._seen, self._expected_until_ns = self.reads, now_ns + RECENT_NS
         return now_ns < self._expected_until_ns and (commit is None or not commit.is_awaited)
 
     async def pause(self, txn: TxnId, commit: PendingCommit | None) -> None:
-        """Return when a transaction's next step may be proposed."""
+        """Wait until the transaction's next step may be proposed."""
         self._waiting.append(txn)
         try:
             await self._pausing.acquire()

@@ -1,6 +1,6 @@
-"""The calls that read. A reader waits for every pending commit that may end up at or before its timestamp (rule R2).
+"""Handles read calls. A reader waits for pending commits that may commit at or before its timestamp (rule R2).
 
-Whatever is prewritten after a call has come allocates a later timestamp, so one look at the pending commits is enough.
+A commit that prewrites after the call arrives gets a later timestamp, so checking the pending commits once is enough.
 """
 
 from __future__ import annotations
@@ -58,28 +58,28 @@ from shardforge.storage.past_damage import Gap, read_past
 from shardforge.storage.version_scan import VersionScan
 
 ANSWER_BYTES: Final = limits.declare(__name__, "ANSWER_BYTES", 1 << 20, small=300)
-"""An answer is sent once it has so many bytes of rows."""
+"""A response is sent once its rows reach this size."""
 RUN_KEYS_MIN: Final = limits.declare(__name__, "RUN_KEYS_MIN", 64, small=2)
-"""Fewer keys go through the cache of newest versions, where the next statement may want them."""
+"""With fewer keys than this, reads go through the cache of newest versions, where the next statement may find them."""
 SMALL_PAGE_ROWS: Final = limits.declare(__name__, "SMALL_PAGE_ROWS", 256, small=3)
 SIFTED_BYTES_MAX: Final = limits.declare(__name__, "SIFTED_BYTES_MAX", 4 << 20, small=500)
 SIFTED_ROWS_MAX: Final = limits.declare(__name__, "SIFTED_ROWS_MAX", 2_048, small=6)
-"""So many rows are read for an answer of which a filter leaves little: some ten milliseconds."""
+"""The maximum rows read for one response, which matters when a filter rejects most. That takes about 10 ms."""
 INTENTS_MAX: Final = limits.declare(__name__, "INTENTS_MAX", 1024, small=2)
-"""A scan looks at so many intents together."""
+"""The maximum number of intents that a scan processes at a time."""
 
 type Passes = Callable[[bytes, bytes], bool]
-"""Whether the row with this key and value is to be sent. It never raises."""
+"""A filter that returns whether the row with this key and value should be sent. It never raises."""
 type Query = Callable[[bytes], QueryRows | ChangeDeclined]
 type RemoteFilters = Callable[[bytes], Passes]
-"""Decodes the bytes of a filter. Raises DatabaseError."""
+"""Decodes a serialized filter. Raises DatabaseError."""
 type Values = dict[bytes, bytes | None]
 
 log = logging.getLogger("shardforge.shard")
 
 
 def _admit(leader: Leader, timestamp: Timestamp) -> None:
-    """Raise unless the shard has all versions from a timestamp on. Whoever has yielded asks again."""
+    """Raise unless the shard retains all versions from `timestamp` on. Must be called again after yielding."""
     leader.check()
     leader.priority.reads += 1
     if timestamp < leader.machine.collected:
@@ -89,7 +89,7 @@ def _admit(leader: Leader, timestamp: Timestamp) -> None:
 
 
 def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
-    """Say when a follower may be read at a timestamp, and tell it to apply that entry. It waits for no commit."""
+    """Return the read index for a timestamp, and send the follower the commit index. This waits for no commit."""
     _admit(leader, call.timestamp)
     leader.replica.group.tell_commits(call.owner)
     commits = [commit for commit in leader.pending.commits.values() if commit.hides_from(call.timestamp)]
@@ -101,7 +101,7 @@ def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
 
 
 async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
-    """The committed version of a key at a timestamp, whatever it takes to know it."""
+    """Return the committed version of a key at a timestamp, waiting for pending commits if necessary."""
     leader.check()
     commit = leader.pending.visible(key, timestamp)
     while commit is not None and not commit.committed:
@@ -112,7 +112,7 @@ async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
             return commit.timestamp, commit.values[key]
         intent = await run_preemptible(intent_at, leader.engine, key)
         leader.check()
-        if intent is not None and intent.txn == commit.txn:  # else it is a version by now
+        if intent is not None and intent.txn == commit.txn:  # otherwise it has been resolved into a version
             return commit.timestamp, intent.value
     return _small_version(leader, key, timestamp) or await leader.read_slowly(key, timestamp)
 
@@ -125,14 +125,17 @@ def _small_version(shard: ShardReader, key: bytes, timestamp: Timestamp) -> Entr
 
 
 def newest_run(leader: Leader, keys: Sequence[bytes]) -> list[tuple[int, bytes]]:
-    """The newest committed rows of the first of many keys, as far as these are at hand (rule R2)."""
+    """Return the newest committed rows for the prefix of `keys` that can be read without waiting (rule R2)."""
     if leader.engine.has_large_values or leader.pending.has_any(keys):
         return []
     return neighbours.newest_rows(leader.engine, keys, ANSWER_BYTES)
 
 
 def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Found]:
-    """Read a few keys or a run of newest rows in place. Many others, a large row or a pending commit need a task."""
+    """Read a few keys, or a batch of newest rows, synchronously.
+
+    Other large requests, large rows and keys with pending commits need a task.
+    """
     _admit(leader, call.timestamp)
     if call.timestamp == INFINITY and len(call.keys) >= RUN_KEYS_MIN:
         rows = newest_run(leader, call.keys[:SIFTED_ROWS_MAX])
@@ -171,7 +174,7 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
 
 
 def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
-    """Answer in one step, or decline. It is one request of its sender, so its keys must not count as local ones."""
+    """Run a query synchronously, or decline it. It counts as one remote request, so its keys add no local load."""
     leader.load.count(call.prefix)
     requests = leader.load.requests
     try:
@@ -184,7 +187,7 @@ def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
 
 
 def scan_spans(leader: Leader, call: ScanSpans) -> Scanned | Coroutine[Any, Any, Scanned]:
-    """Read a small page in place, unless it meets a pending commit or takes long after all."""
+    """Read a small page synchronously. Fall back to a task if it hits a pending commit or takes too long."""
     _admit(leader, call.timestamp)
     if call.rows_max <= SMALL_PAGE_ROWS and not call.remote_filter:
         with suppress(DeclinedError):
@@ -222,7 +225,8 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
                 low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse, most)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
-                if 0 < count < len(overlay) and not call.remote_filter:  # or a LIMIT would get all of the intents
+                # Otherwise a query with LIMIT would receive all the intents.
+                if 0 < count < len(overlay) and not call.remote_filter:
                     low, high = (overlay[-count][0], high) if call.reverse else (low, overlay[-count - 1][0])
             rows, reached = page.read(low, high)
             parts.append((overlaid(rows, overlay, reached, call.reverse) if overlay else rows, reached))
@@ -236,11 +240,11 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
 
 
 class _Page:
-    """The rows of one answer, read on one iterator."""
+    """Reads the rows of one response with a single iterator."""
 
     def __init__(self, leader: Leader, call: ScanSpans) -> None:
         self.quiet = leader.closed_below(call.timestamp) == call.timestamp
-        """Whether no pending commit concerns the reader, so that one state of the engine serves all spans."""
+        """Whether no pending commit affects the reader, so that one view of the engine serves all spans."""
         self.filtered = 0
         self._leader = leader
         self._reverse: bool = call.reverse
@@ -260,7 +264,10 @@ class _Page:
         return self._rows_left <= 0 or self._sifted_left <= 0 or self._bytes_left <= 0
 
     def sifted(self, write: KeyValue) -> KeyValue:
-        """A committed write that is not in the engine. One that fails the filter only hides the row below it."""
+        """Filter a committed write that is not in the engine yet.
+
+        A rejected write becomes a deletion of the old row.
+        """
         key, value = write
         if value is None or self._passes is None or self._passes(key, value):
             return write
@@ -268,7 +275,7 @@ class _Page:
         return key, None
 
     def read(self, low: bytes, high: bytes) -> tuple[list[Pair], bytes]:
-        """The first rows of a span, and the bound up to which it was read."""
+        """Return the first rows of a span, and the bound up to which it was read."""
         versions, passes = self._versions, self._passes
         found: list[Pair] = []
         walk = self._walk
@@ -293,7 +300,7 @@ class _Page:
             self._rows_left -= len(rows)
             found += rows
             if versions.stuck or versions.is_due:
-                self.close()  # only a walk over the present state can note a gap of deleted rows
+                self.close()  # only an iterator over the current state may record a gap of deleted rows
                 versions.stuck = versions.stuck and low < high
                 versions.looked = versions.size = 0
                 yield_point()
@@ -306,13 +313,13 @@ class _Page:
 
 
 async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Salvaged:
-    """Read what damaged files still give, after waiting for pending commits as any reader does."""
+    """Read the rows that are still readable in corrupt files, after waiting for pending commits like any reader."""
     _admit(leader, call.timestamp)
     high, lost = call.end, None
     values: Values = {}
     try:
         _, high, values = await preemptible(_decided_part(leader, call.start, high, call.timestamp, False))
-    except DamageError:  # what is committed there, and not resolved yet, is lost
+    except DamageError:  # committed but unresolved intents in this span are lost
         lost = Gap(call.start, None, None)
     rows_from = partial(_rows, leader.engine, high, call.timestamp)
     rows, gap, reached = await run_preemptible(read_past, rows_from, call.start, high, INTENTS_MAX)
@@ -328,7 +335,7 @@ def _rows(engine: Engine, end: bytes, timestamp: Timestamp, start: bytes) -> Ite
 def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
     try:
         return remote_filters(data) if data else None
-    except DatabaseError as error:  # the caller checks every row again
+    except DatabaseError as error:  # safe, because the caller rechecks every row
         log.debug("a filter cannot be read, so all rows are sent: %s", error)
         return None
 
@@ -336,7 +343,7 @@ def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
 async def _decided_part(
     leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool, most: int = INTENTS_MAX
 ) -> tuple[bytes, bytes, Values]:
-    """Wait for a span's open commits. Return its first part, and what is committed there but not in the engine."""
+    """Wait for a span's undecided commits. Return its first part, and the committed but unresolved writes there."""
     while True:
         commits = leader.pending.visible_in(low, high, timestamp)
         still_open = [commit for commit in commits if not commit.committed]
@@ -363,8 +370,8 @@ async def _decided_part(
 def _add_intents(
     shard: ShardReader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool, most: int = INTENTS_MAX
 ) -> Bounds:
-    """Add the intents of some transactions to `found`; the bounds of the part where these are all. It yields."""
-    left, size = most, 0  # those of other transactions count too: they take as long to read
+    """Add intents to `found` for the transactions in it. Return the bounds that were fully scanned. May yield."""
+    left, size = most, 0  # other transactions' intents count too, since they take as long to read
     some, reached = ([], low) if reverse else shard.try_intents(low, high, most, SIFTED_BYTES_MAX)
     if reached > low:
         high = reached
@@ -378,7 +385,7 @@ def _add_intents(
 
 
 async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
-    """Read a transaction's own intents in a span. Raises 40001 where they may have been taken back."""
+    """Read a transaction's own intents in a span. Raises 40001 if they may have been rolled back."""
     found: dict[TxnId, Values] = {call.txn: {}}
     low, high = await run_preemptible(_add_intents, leader, call.start, call.end, found, call.reverse)
     leader.check()
@@ -388,7 +395,7 @@ async def intents_in(leader: Leader, call: IntentsIn) -> Intents:
 
 
 async def intents_on(leader: Leader, call: IntentsOn) -> Intents:
-    """Read a transaction's own intents by their keys. Raises 40001 where they were taken back."""
+    """Read a transaction's own intents by key. Raises 40001 if they were rolled back."""
     found: Intents = await run_preemptible(_own_intents, leader, call)
     leader.check()
     if call.lock_epoch is not None and not leader.stands(call.txn, call.lock_epoch):
@@ -412,16 +419,16 @@ def _own_intents(leader: Leader, call: IntentsOn) -> Intents:
     return Intents(b"", call.keys[-1], found)
 
 
-# ---- versions by their time ----------------------------------------------------------------------
+# ---- versions by timestamp -----------------------------------------------------------------------
 
 
 async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
-    """Read each row before and after a commit. Raises 72000 if the older version may be gone."""
+    """Read each row before and after a commit. Raises 72000 if the older version may have been collected."""
     values: list[tuple[bytes | None, bytes | None]] = []
     size = 0
     for timestamp, key in call.commits:
         leader.check()
-        # Not through the row cache: a long backlog would push out the rows that are in use.
+        # Bypass the row cache, because a long backlog would evict the rows that are in use.
         both = None if leader.pending.on(key) else mvcc.change_at(leader.engine, key, timestamp)
         if both is None:
             _, after = await version_of(leader, key, timestamp)
@@ -448,7 +455,7 @@ async def landmarks_in(leader: Leader, call: LandmarksIn) -> Landmarks:
 
 
 async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
-    """Read the engine as it stands, without regard to pending commits."""
+    """Read raw engine contents, ignoring pending commits."""
     leader.check()
     pairs: list[Pair] = await run_preemptible(list, islice(leader.engine.scan(call.start, call.end), call.count_max))
     leader.check()
@@ -456,7 +463,7 @@ async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
 
 
 async def close(leader: Leader, call: Close) -> ClosedAt:
-    """Keep new commits above the timestamp. With `wait`, also wait for those that may end up at or below it."""
+    """Ensure that new commits get later timestamps. With `wait`, also wait for commits that may be at or below it."""
     leader.check()
     leader.oracle.hear(call.timestamp)
     if call.wait:
@@ -470,7 +477,7 @@ async def close(leader: Leader, call: Close) -> ClosedAt:
 
 
 def describe(leader: Leader, _call: Describe) -> Description:
-    """Give the shard's members and size, and how far its garbage is collected."""
+    """Return the shard's members, size and GC threshold."""
     return Description(leader.replica.group.members, leader.machine.size_bytes, leader.machine.ledger.collected)
 
 

@@ -1,8 +1,10 @@
-"""What a leader remembers of lone changes until their senders have the answers (rule R5).
+"""Keeps the results of lone changes until their senders confirm them (rule R5).
 
-Each entry of lone changes stores one receipt with their answers, and the next tenure begins with those. A sender
-confirms an answer with its next call, or when it is asked. The leader then keeps only the sender's newest confirmed id,
-and declines any older call that it does not know. That is a late copy, or was overtaken and takes the ordinary way.
+Each log entry of lone changes stores one *receipt* with their answers, and a new tenure loads all receipts. A sender
+confirms an answer in its next call, or when the leader asks. The leader then keeps only the sender's newest confirmed
+id, and declines any older call that it does not know. Such a call is either a late duplicate, or was overtaken and
+falls back to the general path. A receipt is *spent* once all its answers are confirmed.
+
 PURE.
 """
 
@@ -27,7 +29,7 @@ class _Receipt:
         self.key = key
         self.unconfirmed = unconfirmed
         self.destination = destination
-        """Where its key goes once all are confirmed."""
+        """The list to which the key is appended once all answers are confirmed."""
 
 
 class Receipts:
@@ -36,39 +38,39 @@ class Receipts:
     def __init__(self) -> None:
         self.answers: dict[TxnId, ChangeAnswer] = {}
         self.whole = True
-        """False: damage has hidden receipts of earlier tenures."""
+        """False if receipts of earlier tenures are unreadable because of corruption."""
         self.vacant: list[bytes] = []
-        """The spent receipts of this tenure. New ones take their keys, so a busy shard deletes none."""
+        """The keys of this tenure's spent receipts. New receipts overwrite them, so a busy shard needs no deletes."""
         self.spent: list[bytes] = []
-        """Those that can only be deleted. The other half of a split has the same keys, and a merge brings them back."""
+        """Spent keys that must not be reused: the other half of a split has them too, and a merge brings them back."""
         self._receipts: dict[TxnId, _Receipt] = {}
         self._confirmed: dict[int, TxnId] = {}
 
     def __len__(self) -> int:
-        """How many answers and spent receipts have yet to go."""
+        """Return the number of answers and spent receipts that still need cleaning up."""
         return len(self.answers) + len(self.vacant) + len(self.spent)
 
     def inherit(self, stored: Iterable[Pair]) -> None:
-        """Take over the receipts of earlier tenures."""
+        """Load the receipts of earlier tenures."""
         for key, data in stored:
             self.keep(key, _decode(data), self.spent)
 
     def issue(self, made: dict[TxnId, ChangeMade], timestamp: Timestamp) -> Pair:
-        """The receipt to store for some changes, one of which has the timestamp."""
+        """Return the receipt to store for some changes. `timestamp` is the commit timestamp of one of them."""
         return self.vacant.pop() if self.vacant else mvcc.receipt_key(timestamp), _encode(made)
 
     def keep(self, key: bytes, made: dict[TxnId, ChangeMade], destination: list[bytes]) -> None:
-        """Note a receipt that is in the engine."""
+        """Register a receipt that is stored in the engine."""
         self.answers.update(made)
         self._receipts.update(dict.fromkeys(made, _Receipt(key, len(made), destination)))
 
     def is_new(self, txn: TxnId) -> bool:
-        """Whether a call that is not running may begin."""
+        """Whether a call that is not already running may be executed."""
         confirmed = self._confirmed.get(incarnation_of(txn))
         return txn not in self.answers and (confirmed is None or is_later(txn, confirmed))
 
     def confirm(self, txn: TxnId) -> None:
-        """The sender has its answer, or is dead."""
+        """Record that the sender has received its answer, or is dead."""
         self.answers.pop(txn, None)
         sender, receipt = incarnation_of(txn), self._receipts.pop(txn, None)
         if sender not in self._confirmed or is_later(txn, self._confirmed[sender]):
@@ -79,7 +81,7 @@ class Receipts:
                 receipt.destination.append(receipt.key)
 
     def take_spent(self) -> list[bytes]:
-        """The keys of all spent receipts, for their deletion."""
+        """Remove and return the keys of all spent receipts, for deletion."""
         keys = self.spent + self.vacant
         self.spent.clear()
         self.vacant.clear()

@@ -1,7 +1,7 @@
-"""Rule R6: a new leader asks every process for its locks. One that does not answer in time loses those in this shard.
+"""Starts a tenure with a *lock reclaim*: the new leader asks every process for its locks (rule R6).
 
-A missed reclaim is written into the shard's ledger, or the next leader would give a lost lock back.
-Those who have answered are not.
+A process that does not respond in time loses its locks in this shard. This is recorded in the shard's replicated
+ledger, because otherwise the next leader would restore the lost locks. Processes that respond are not recorded.
 """
 
 from __future__ import annotations
@@ -38,36 +38,36 @@ from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0
 FORMER_LEADER_SECONDS: Final = 0.2
-"""The time of a process that has just lost this shard by its silence, and is silent still."""
+"""The shorter timeout for the previous leader, if it lost the shard by being unresponsive and still is."""
 BACKOFF: Final = Backoff(0.02, 1.0)
 
 log = logging.getLogger("shardforge.shard")
 
 
 class ReclaimedLock(msgspec.Struct, frozen=True, array_like=True):
-    """A living transaction's share in a shard, or a part of it."""
+    """A running transaction's locks in one shard, or a subset of them."""
 
     txn: TxnId
     lock_epoch: Timestamp
     streaming: bool
-    """Whether it has not begun to commit, so that its intents need no pending commits."""
+    """Whether the transaction has not started to commit, so that its intents need no pending commit."""
     locks: Sequence[tuple[bytes, LockStrength, int]]
-    """The key, the strength and the version of each."""
+    """The key, strength and row version of each lock."""
     spans: Sequence[SpanLock] = ()
 
 
 LOCK_RECLAIM: Final = Method(
     "shard.roll_call", tuple[int, Location, int], tuple[list[ReclaimedLock], bool], ANSWER_SECONDS
 )
-"""Asks the process of an incarnation for a page of its claims, and whether more follow."""
+"""Asks the process with a given incarnation for one page of its locks, and whether more pages follow."""
 LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
-"""Asks a process which of these transactions have not ended."""
+"""Asks a process which of the given transactions are still running."""
 
 
 async def begin_tenure(
     leader: Leader, former: NodeId | None, client: ShardClient, calls: Calls, authority: Authority
 ) -> None:
-    """Find the shard's intents, allocate the tenure, reclaim the locks, and open. `former`: the previous leader."""
+    """Recover intents, allocate the tenure's timestamp, reclaim locks, and open. `former` is the previous leader."""
     attempts = count()
 
     def failed(error: DatabaseError) -> bool:
@@ -78,7 +78,7 @@ async def begin_tenure(
 
     await retry(lambda: _take_office(leader, client, authority, next(attempts)), BACKOFF, leader.clock, when=failed)
     client.learn(leader.location, LocalLeader(leader))
-    # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
+    # A process that joins after this has no locks from earlier leaders, because they grant none without the lease.
     members = leader.oracle.members
     asked = {one: leader.tasks.spawn(_claims_of(calls, leader.location, one, node)) for one, node in members.items()}
     if asked:
@@ -100,27 +100,30 @@ async def begin_tenure(
 async def _take_office(leader: Leader, client: ShardClient, authority: Authority, attempt: int) -> None:
     replica = leader.replica
     if _is_new(leader):
-        leader.defer(Age(0, clean=True), lambda _: None)  # if it is lost, a sweep finds out that the shard is clean
-    # Whatever an earlier tenure of this replica has proposed comes before this entry.
+        leader.defer(Age(0, clean=True), lambda _: None)  # if this is lost, a sweep finds that the shard is clean
+    # Barrier: everything that an earlier tenure of this replica proposed is applied before this entry.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
         raise MovedError
     if replica.id == META_SHARD:
         authority.begin(replica)
-    # Callers wait only for the first attempt, and not for a leader that fails again and again.
+    # Callers keep waiting only during the first attempt, and not for a leader that fails repeatedly.
     with nullcontext() if attempt else _awaited(client, leader.location):
         await preemptible(recover_pending(leader, leader.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
     if leader.quarantine != quarantine_of(leader.host, replica):  # some intents were unreadable
         leader.renew()
         raise MovedError
-    tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
-    while not leader.lease.held():  # so the next leader allocates a later one
+    tenure = await leader.oracle.reach(INFINITY)  # the shard may contain rows at a reserved timestamp
+    while not leader.lease.held():  # ensures that the next leader's tenure timestamp is later
         await leader.host.heard()
     leader.tenure, replica.machine.prepared = tenure, leader.prepared
 
 
 def _is_new(leader: Leader) -> bool:
-    """Whether a shard has no rows, and no earlier tenure can have proposed any. The first one begins the ledger."""
+    """Whether the shard has no rows and no earlier tenure can have proposed any.
+
+    The first tenure creates the ledger.
+    """
     engine = leader.engine
     if leader.machine.dirt.number or engine.get(mvcc.LEDGER_KEY) is not None:
         return False
@@ -129,7 +132,7 @@ def _is_new(leader: Leader) -> bool:
 
 @contextmanager
 def _awaited(client: ShardClient, location: Location) -> Iterator[None]:
-    """Keep the shard's callers from giving up. Finding the intents of a large transaction may take long."""
+    """Keep the shard's callers from timing out. Recovering the intents of a large transaction may take a long time."""
     client.recovering.append(location)
     try:
         yield
@@ -150,7 +153,7 @@ async def _claims_of(calls: Calls, location: Location, incarnation: int, node: N
 
 async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
     if not leader.stands(claim.txn, claim.lock_epoch):
-        # A merged shard has the missed reclaims of both halves, so one of them may cost a lock of the other half.
+        # A merged shard inherits the missed reclaims of both halves, so a miss in one can cost a lock in the other.
         leader.counters.locks_lost += bool(leader.descriptor.absorbed)
         return
     if claim.txn in leader.ended:
@@ -158,7 +161,7 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
     holder = leader.holder(claim.txn)
     holder.committing = not claim.streaming
     for key, strength, version in claim.locks:
-        # Two may claim one row: a transaction that has committed, and does not know it yet, and its successor.
+        # Two transactions may claim one row: one that has committed but does not know it yet, and the next holder.
         leader.locks.impose(key, claim.txn, strength)
         holder.locks[key] = version
         if is_claim(key):
@@ -172,7 +175,7 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
 
 
 async def count_missed(leader: Leader, incarnations: Sequence[int], lock_epoch: Timestamp) -> None:
-    """Write down that processes have lost the locks that they got before a timestamp."""
+    """Durably record that these processes have lost the locks that they acquired before `lock_epoch`."""
     members = leader.oracle.members
     log.info(
         "shard %d: nodes %s miss the reclaim",
@@ -182,5 +185,5 @@ async def count_missed(leader: Leader, incarnations: Sequence[int], lock_epoch: 
     dead = [incarnation for incarnation in leader.machine.ledger.missed if incarnation not in members]
     try:
         await leader.log(Miss(lock_epoch, incarnations, dead))
-    finally:  # the next leader may apply the entry
+    finally:  # count them even on failure, because the next leader may apply the entry
         leader.counters.locks_lost += len(incarnations)

@@ -1,4 +1,4 @@
-"""A new leader finds its shard's intents. They become pending commits, for which readers wait (rules R2 and R5)."""
+"""Rebuilds a new leader's pending commits from the shard's intents, so that readers wait for them (rules R2, R5)."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from shardforge.storage.sst.writer import read_pairs
 
 INTENTS_A_TURN = limits.declare(__name__, "INTENTS_A_TURN", 2_000, small=2)
 LISTED_MAX = DENSE
-"""Of more intents of a transaction only the spans are kept. One that does not stream has no more."""
+"""Beyond this many intents per transaction, only their spans are kept. Only streaming transactions exceed it."""
 
 log = logging.getLogger("shardforge.store")
 
 
 def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tuple[bytes, Intent]]:
-    """The intents of a span; of a damaged shard that no other node has, those that can be read."""
+    """Yield the intents in a span. If the shard is corrupt and has no other replica, skip the unreadable ones."""
     members, end = shard.replica.group.members, min(end, shard.descriptor.span.end)
     at = max(at, shard.descriptor.span.start)
     try:
@@ -56,16 +56,16 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
 
 
 def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
-    """No read would fail for a lost intent, although its transaction may be committed in other shards."""
+    """Quarantine the shard. A lost intent fails no read, although its transaction may have committed elsewhere."""
     replica, kept = shard.replica, shard.replica.files.kept
     log.error("shard %d: intents may be lost: %s", replica.id, damage)
     if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):
-        return  # the catalog is rebuilt from its copy
+        return  # the catalog is rebuilt from its backup copy
     replica.files.put_in_quarantine(f"it may lack parts of transactions over several shards: {damage.message}")
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
-    """Find the receipts of earlier tenures. The only copy of a damaged shard is served without them. It yields."""
+    """Load the receipts of earlier tenures. A corrupt shard with no other replica continues without them. May yield."""
     try:
         receipts.inherit(mvcc.receipts(Sparse(shard.engine)))
     except DamageError:
@@ -75,9 +75,9 @@ def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
 
 
 async def _keys_of_file(shard: ShardReader, blocking: Blocking, first: bytes, intent: Intent) -> list[bytes]:
-    """The keys in a transaction's file. None unless it is whole: it is not committed then, and never will be.
+    """Return the keys in a transaction's file, or [] if the file is incomplete and so can never commit.
 
-    Raises: StorageError when there is no room to look into it.
+    Raises: StorageError if there is no disk space to inspect the file.
     """
     found = [mvcc.piece(shard.engine, file_name(first, intent.txn), number) for number in range(intent.pieces)]
     pieces = [piece for piece in found if piece is not None]
@@ -91,7 +91,7 @@ async def _keys_of_file(shard: ShardReader, blocking: Blocking, first: bytes, in
 
 
 async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
-    """Make pending commits of the shard's intents. Nobody writes any meanwhile. It yields."""
+    """Create pending commits from the shard's intents. No intents are written concurrently. May yield."""
     shard.pending.clear()
     by_txn: dict[int, PendingCommit] = {}
     in_files: dict[int, list[bytes]] = {}
@@ -118,7 +118,7 @@ async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
     for commit in [*by_txn.values(), *_commits_of_parcels(shard)]:
         await add_in_steps(shard.pending, commit)
     if shard.replica.files.has_unstored_quarantine:
-        with suppress(OSError):  # the next start meets the damage again
+        with suppress(OSError):  # the next start detects the corruption again
             await blocking.run(shard.replica.files.store_quarantine)
 
 
@@ -148,7 +148,7 @@ def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[byt
 
 
 async def add_in_steps(pending: Pending, commit: PendingCommit) -> bool:
-    """Add a pending commit of many keys while other tasks run. Return False if an undecided commit has one of them."""
+    """Add a pending commit with many keys, yielding as needed. Return False if an undecided commit has one of them."""
     pending.open(commit)
     for start in range(0, len(commit.keys), INTENTS_A_TURN):
         if start:

@@ -1,7 +1,8 @@
-"""The load of a shard at its leader: the requests, and the nodes that sent them.
+"""Counts a shard's requests at its leader, in total and by sending node.
 
-Each key that is read, locked or written at the leader is a request. Reads of a copy elsewhere cost it nothing.
-The node makes rates of the counts when it reports (`node/meter.py`).
+Each key that is read, locked or written at the leader counts as one request. Reads of other replicas do not count,
+because they cost the leader nothing. The node converts the counts to rates when it reports them (`node/meter.py`).
+
 PURE.
 """
 
@@ -14,23 +15,23 @@ from shardforge.shard.leader.work_sample import WorkSample
 
 
 class RequestRate:
-    """The requests of one tenure."""
+    """The request counters of one tenure."""
 
     def __init__(self) -> None:
         self.requests = 0
         self.callers: dict[NodeId, int] = {}
         """The number of requests from each other node."""
         self.sample: WorkSample | None = None
-        """It is there only while a split is being considered."""
+        """Set only while a split is being considered."""
 
     def count(self, key: bytes) -> None:
-        """Count the read or the lock of a key."""
+        """Count a read or lock of one key."""
         self.requests += 1
         if self.sample is not None:
             self.sample.add_requests([key])
 
     def count_all(self, keys: Sequence[bytes]) -> None:
-        """Count the same for each key."""
+        """Count a read or lock of each key."""
         self.requests += len(keys)
         if self.sample is not None:
             self.sample.add_requests(keys)
@@ -42,10 +43,10 @@ class RequestRate:
             self.sample.add_commit(keys, locked)
 
     def called(self, node: NodeId, requests: int) -> None:
-        """Note a call from another node."""
+        """Attribute requests to the node that sent them."""
         self.callers[node] = self.callers.get(node, 0) + requests
 
     def restart(self) -> None:
-        """Count from zero again."""
+        """Reset the counters."""
         self.requests = 0
         self.callers = {}

@@ -1,8 +1,8 @@
-"""The intents of a decided transaction in one shard become versions, or go: a few at a time.
+"""Resolves a decided transaction's intents in one shard, in small steps: they become versions or are removed.
 
-Nobody waits for that, so other commands of the shard wait for one step of it, however large the transaction was. Only
-who writes the same keys has to come behind it there, as a key has one intent: `first` orders these keys at once.
-Large transactions wait for the end instead (`bulk_loads.way_cleared`).
+Resolution runs in the background, so other commands wait for at most one step, however large the transaction was. A key
+can have only one intent, so a later write to the same key must follow that key's resolution in the log. `first`
+proposes such keys immediately. Large transactions instead wait for the whole resolution (`bulk_loads.way_cleared`).
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
 KEYS_A_STEP = limits.declare(__name__, "KEYS_A_STEP", 500, small=2)
-"""Applying so many takes some milliseconds: each is read, removed and written. Each step also costs a sync."""
+"""Applying a step takes a few milliseconds, as each key is read, removed and written. Each step also costs a sync."""
 BYTES_A_STEP = limits.declare(__name__, "BYTES_A_STEP", 2 << 20, small=300)
-"""A step has fewer keys where their values are large."""
+"""Limits the keys in a step when their values are large."""
 
 
 class Resolution:
-    """One transaction's way out of one shard, from `begin` on."""
+    """The resolution of one transaction's intents in one shard. `begin` starts it."""
 
     def __init__(self, leader: Leader, txn: TxnId, verdict: Verdict, keys: Sequence[bytes], size: int) -> None:
-        """`size`: the bytes of the intents, where that is known."""
+        """`size` is the total size of the intents in bytes, if known."""
         self._step_keys = max(1, min(KEYS_A_STEP, BYTES_A_STEP * len(keys) // max(1, size)))
         self._leader = leader
         self._txn = txn
@@ -36,13 +36,13 @@ class Resolution:
         self._keys = keys
         self._at = 0
         self._ordered: frozenset[bytes] = frozenset()
-        """The keys of the step that is under way."""
+        """The keys of the step in flight."""
         self._early: set[bytes] = set()
-        """The keys that were ordered early: others may have intents on them by now."""
+        """The keys that `first` proposed out of order. Other transactions may have intents on them by now."""
         self._under_way = 0
 
     def begin(self, *, deferred: bool = True) -> None:
-        """Order the first step, with the next command if it may wait for one. For few keys that is all."""
+        """Propose the first step, which may be the only one. If `deferred`, it waits to share the next entry."""
         commit = self._commit()
         if commit is not None and len(self._keys) > self._step_keys:
             commit.resolve_first = self.first
@@ -50,7 +50,7 @@ class Resolution:
         self._end_if_done()
 
     def first(self, keys: Collection[bytes]) -> None:
-        """Order these keys of the transaction, if they are not yet, before anything that is proposed from now on."""
+        """Propose the resolution of these keys now, unless already proposed, so that it precedes any later command."""
         missing = [key for key in keys if key not in self._early and key not in self._ordered]
         self._early.update(missing)
         for start in range(0, len(missing), KEYS_A_STEP):
@@ -87,7 +87,7 @@ class Resolution:
             if step:
                 self._go_on(commit)
         else:
-            self._leader.renew()  # the next tenure finds what is left
+            self._leader.renew()  # the next tenure recovers the remaining intents
         self._end_if_done()
 
     def _go_on(self, commit: PendingCommit | None) -> None:

@@ -1,4 +1,4 @@
-"""The leaders of one node: a tenure begins for each replica that leads, and ends when it ceases to."""
+"""Manages a node's tenures: starts one when a replica becomes leader, and ends it when the replica stops leading."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from shardforge.shard.state.command import Command, Outcome
 
 
 class SqlHooks:
-    """The functions by which leaders have SQL evaluated. The SQL layer sets them; until then each declines."""
+    """Callbacks through which leaders evaluate SQL. The SQL layer installs them, and the defaults decline."""
 
     def __init__(self, remote_filters: reads.RemoteFilters) -> None:
         self.remote_filters = remote_filters
@@ -56,14 +56,14 @@ class TenureCounters:
     def __init__(self) -> None:
         self.reclaims = 0
         self.locks_lost = 0
-        """Counts each missed reclaim, each death of a process with locks, and each commit aborted for its silence."""
+        """Counts missed reclaims, deaths of processes with locks, and commits aborted for an unresponsive process."""
         self.orphans_resolved = 0
         self.streamed_writes = 0
         self.remote_filter_pages = 0
 
 
 class Leaders:
-    """The tenures of one node, and what they share."""
+    """The tenures of one node, and the services that they share."""
 
     def __init__(
         self,
@@ -92,12 +92,12 @@ class Leaders:
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
         self.counters = TenureCounters()
         self.call_tasks = Tasks()
-        """The tasks of calls that wait. They outlive their tenure, so that their callers get an answer."""
+        """The tasks of waiting calls. They outlive their tenure, so that their callers get a response."""
         self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
         self._orphans_lull = Lull()
         self._former: dict[ShardId, NodeId] = {}
-        """The other node that has last led each shard."""
+        """For each shard, the last other node that led it."""
         self._reshaping: list[ShardId] = []
         self._members: dict[int, NodeId] = {}
         self._stopped = False
@@ -111,13 +111,13 @@ class Leaders:
     # ---- calls -----------------------------------------------------------------------------------
 
     def handle(self, *handlers: tuple[type, Handler[Leader]]) -> None:
-        """Let handlers answer further kinds of calls. Each is called again after the repair of damage that it meets."""
+        """Register handlers for more call types. A handler that encounters corruption is retried after the repair."""
         self.handlers.update(handlers)
 
     # ---- tenures ---------------------------------------------------------------------------------
 
     def listen(self, listener: CommitListener) -> None:
-        """Tell a listener of the commits of all tenures here, present and future."""
+        """Subscribe a listener to the commits of all current and future tenures on this node."""
         for listeners in [self.listeners, *[leader.listeners for leader in self.led.values()]]:
             listeners.append(listener)
 
@@ -166,13 +166,16 @@ class Leaders:
         leader.end()
 
     def renew(self, leader: Leader) -> None:
-        """End a tenure whose memory may be wrong. The next one begins if the replica still leads."""
+        """End a tenure whose in-memory state may be wrong. A new one starts if the replica still leads."""
         if not leader.over:
             self._end(leader)
             self._on_change(leader.replica)
 
     async def reshape(self, replica: Replica, command: Command) -> Outcome:
-        """Order a Split, a Seal or a Merge between two tenures."""
+        """End the current tenure and propose a Split, Seal or Merge.
+
+        The next tenure starts after the outcome is known.
+        """
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._reshaping.append(replica.id)
         if replica.id in self.led:
@@ -182,7 +185,7 @@ class Leaders:
 
     def _reshaped(self, replica: Replica, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
         self._reshaping.remove(replica.id)
-        asyncio.get_running_loop().call_soon(self._on_change, replica)  # a split has yet to change the descriptor
+        asyncio.get_running_loop().call_soon(self._on_change, replica)  # a split has not updated the descriptor yet
         settle(waiter, outcome)
 
     def _on_roster(self) -> None:
@@ -194,7 +197,7 @@ class Leaders:
                 self.counters.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
 
     def job(self) -> Job:
-        """The job that looks after slow calls and orphans."""
+        """Return the job that handles slow calls and cleans up orphans."""
         return Job("calls and orphans", Lifetime.PROCESS, self._tick, self._wait, backoff=(TICK_SECONDS, TICK_SECONDS))
 
     async def _wait(self) -> None:
@@ -214,7 +217,7 @@ class Leaders:
                 self._orphans_lull.end()
 
     async def stop(self) -> None:
-        """End all tenures, for good."""
+        """End all tenures and start no new ones."""
         self._stopped = True
         ended = list(self.led.values())
         for leader in ended:

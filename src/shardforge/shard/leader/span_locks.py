@@ -1,8 +1,8 @@
-"""The locks that very large transactions hold on spans of one shard, in the place of row locks (`txn.escalation`).
+"""Implements span locks, which replace the row locks of very large transactions (`txn.escalation`).
 
-A lock on a span keeps others away, and grants its own transaction nothing: others may have locked rows there before.
-So that transaction still locks each row that it wants. Whoever meets a span waits for the end of its transaction, on a
-key that stands for it in the lock table. Timeouts and the search for deadlocks see that as any wait for a row.
+A span lock excludes other transactions but grants its owner nothing, because others may have locked rows in the span
+earlier. So the owner still locks each row that it needs. A request that conflicts with a span lock waits for the owner
+to end, on a synthetic key in the lock table. Timeouts and deadlock detection treat this like any other row wait.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ if TYPE_CHECKING:
 
 
 class SpansChangedError(TransactionError):
-    """Ends a wait in a row's queue. The waiter looks at the spans, and waits again."""
+    """Interrupts a wait in a row's queue, so that the waiter rechecks the span locks before waiting again."""
 
     def __init__(self) -> None:
         super().__init__("row locks have become locks on spans", "40001")
 
 
 class HeldSpans:
-    """The spans of one transaction."""
+    """The span locks of one transaction."""
 
     def __init__(self, txn: TxnId, key: bytes, locks: Sequence[SpanLock]) -> None:
         self.txn = txn
         self.key = key
-        """The transaction holds this key until it ends. No row has it."""
+        """The synthetic key on which others wait. The transaction holds it until it ends, and no row uses it."""
         self.locks = [(lock, KeySpans(lock.bounds)) for lock in locks]
 
 
 def hold_spans(leader: Leader, holder: Holder, locks: Sequence[SpanLock]) -> None:
-    """Let these be all the spans of a transaction. It may give their row locks back afterwards."""
+    """Replace all of a transaction's span locks. It may then release the row locks that they cover."""
     if not locks:
         return
     known = leader.spans.get(holder.txn)
@@ -47,12 +47,12 @@ def hold_spans(leader: Leader, holder: Holder, locks: Sequence[SpanLock]) -> Non
     leader.locks.impose(key, holder.txn, LockStrength.UPDATE)
     holder.locks[key] = 0
     for wait in list(leader.waits.numbered.values()):
-        if wait.table is leader.locks:  # or it would get a row whose lock is given back
+        if wait.table is leader.locks:  # otherwise the waiter would get a row when its row lock is released
             wait.fail(SpansChangedError())
 
 
 def widen_spans(leader: Leader, holder: Holder, strength: LockStrength, keys: Sequence[bytes]) -> None:
-    """Let a transaction's spans hold these rows too, which nobody else holds or waits for."""
+    """Extend a transaction's span locks over these rows. No other transaction may hold or wait for them."""
     bounds = KeySpans(bounds_of(sorted(keys))).within(*leader.descriptor.span.bounds)
     new, known = SpanLock(strength, False, bounds), leader.spans.get(holder.txn)
     if known is None:
@@ -66,7 +66,7 @@ def widen_spans(leader: Leader, holder: Holder, strength: LockStrength, keys: Se
 
 
 def spans_in_way(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> HeldSpans | None:
-    """The spans of another transaction that keep this one from a row."""
+    """Return another transaction's span locks that conflict with this request for a row, or None."""
     for other in leader.spans.values():
         for lock, spans in other.locks if other.txn != txn else ():
             if CONFLICTS[lock.strength][strength] and spans.covers(key) and _holds(leader, other.txn, lock, key):
@@ -76,7 +76,7 @@ def spans_in_way(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength)
 
 
 def _holds(leader: Leader, txn: TxnId, lock: SpanLock, key: bytes) -> bool:
-    """Whether a lock holds a key of its spans. In doubt it does."""
+    """Whether a span lock applies to a key within its bounds. Returns True if that cannot be determined."""
     if not lock.only_written:
         newest = leader.try_newest(key, counted=False)
         return newest is None or newest[1] is not None

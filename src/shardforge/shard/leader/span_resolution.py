@@ -1,7 +1,7 @@
-"""Resolves intents whose keys are too many to remember. Each step finds the next ones in the engine.
+"""Resolves intents whose keys are too many to keep in memory. Each step scans the engine for the next ones.
 
-The keys of a step join the pending commit until their entry is applied, as those of a small commit do. So no reader
-depends on the moment in which an intent leaves the engine. Listeners hear of each key with its step.
+A step's keys are added to the pending commit until their entry is applied, as for a small commit. So no reader depends
+on exactly when an intent is removed from the engine. Listeners are notified of each key in the step that resolves it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.storage.damage import DamageError
 
 
 class SpanResolution:
-    """One transaction's way out of one shard, from `begin` on. Its spans shrink as it goes."""
+    """The resolution of one transaction's intents in one shard. Its spans shrink as it progresses."""
 
     def __init__(self, leader: Leader, txn: TxnId, verdict: Verdict, spans: KeySpans) -> None:
         self._leader = leader
@@ -36,13 +36,13 @@ class SpanResolution:
         self._commit = leader.pending.commits.get(txn)
         self._under_way: dict[asyncio.Future[None], list[bytes]] = {}
         self._ordered: set[bytes] = set()
-        """The keys that are ordered, and whose intents the present step may still have seen."""
+        """Keys that are already proposed, but whose intents the current step's scan may still have seen."""
         self._step_keys = resolution.KEYS_A_STEP
         self._unpaused = 0
-        """The keys that were resolved since a pause was last considered."""
+        """The number of keys resolved since a pause was last considered."""
 
     def begin(self) -> None:
-        """Go on in a task of the tenure."""
+        """Start the resolution in a task of the tenure."""
         if self._commit is not None:
             self._commit.resolve_first = self._order
         _ = self._leader.tasks.spawn(self._run())
@@ -53,7 +53,7 @@ class SpanResolution:
             while self._spans.bounds:
                 await self._step()
         except DatabaseError:
-            leader.renew()  # the next tenure finds what is left
+            leader.renew()  # the next tenure recovers the remaining intents
             raise
         if self._commit is not None:
             leader.pending.close(self._commit)
@@ -70,7 +70,7 @@ class SpanResolution:
         await self._let_reads_pass(self._step_keys if reached < end else len(keys))
 
     async def _let_reads_pass(self, count: int) -> None:
-        """Small spans make short steps, so several of those share a pause."""
+        """Pause for reads if needed. Small spans give short steps, so several of those share one pause."""
         priority = self._leader.priority
         self._unpaused += count
         if 2 * self._unpaused >= self._step_keys and self._spans.bounds:
@@ -80,10 +80,10 @@ class SpanResolution:
                 await priority.pause(self._txn, self._commit)
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
-        """The keys of its first intents in a span, and the bound up to which these are all. It yields."""
+        """Return the keys of the transaction's first intents in a span, and the bound scanned up to. May yield."""
         span = self._leader.descriptor.span
         if span.start <= start and end <= span.end:
-            with suppress(DamageError):  # the other way reads what it can
+            with suppress(DamageError):  # the slow path below skips unreadable intents
                 some, reached = self._leader.try_intents(start, end, self._step_keys, resolution.BYTES_A_STEP)
                 if reached > start:
                     return [key for key, intent in some if intent.txn == self._txn], reached
@@ -98,7 +98,7 @@ class SpanResolution:
         return keys, end
 
     def _order(self, wanted: Collection[bytes]) -> None:
-        """Order keys with its intents, if they are not yet, before anything that is proposed from now on."""
+        """Propose the resolution of these keys now, unless already proposed, so that it precedes any later command."""
         leader, missing = self._leader, [key for key in wanted if key not in self._ordered]
         self._ordered.update(missing)
         if missing and self._commit is not None and self._commit.committed:

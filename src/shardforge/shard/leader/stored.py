@@ -1,4 +1,4 @@
-"""The calls with which backups, index builds and estimates read what a shard stores, past all transactions."""
+"""Handles the calls that read raw engine contents, bypassing transactions, for backups, index builds and estimates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardforge.storage.tally import Tally
 
 
 def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
-    """The amount that a call asks for. It yields."""
+    """Estimate the amount of data that a `Measure` call asks about. May yield."""
     found = Amount(0, 0, 0)
     for start, end in call.spans:
         yield_point()
@@ -28,27 +28,27 @@ def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
 
 
 async def stored_tally(engine: Engine, shard: ShardDescriptor, accounts: Sequence[bytes]) -> Tally:
-    """The bytes of some accounts in a replica's engine."""
+    """Return the size in bytes of some accounts (`encoding.accounts`) in a replica's engine."""
     span = shard.span
     return await run_preemptible(on_thread, lambda: engine.tally(accounts, span.start, span.end))
 
 
 async def tally(leader: Leader, call: AskTally) -> Tallied:
-    """Tell the bytes of some accounts from the metadata of files. It waits for no commit."""
+    """Return the sizes of some accounts from file metadata, without waiting for pending commits."""
     found = await stored_tally(leader.engine, leader.replica.descriptor, call.accounts)
     leader.check()
     return Tallied(found)
 
 
 async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
-    """Read the engine as it stands. The tenure is checked afterwards, as a split may have taken keys away."""
+    """Read raw engine contents. The tenure is checked afterwards, because a split may have moved keys away."""
     pairs, more = await run_preemptible(mvcc.portion, leader.engine.scan(call.start, call.end), call.count_max)
     leader.check()
     return Portion(pairs, more)
 
 
 async def measure(leader: Leader, call: Measure) -> Measured:
-    """Estimate the rows and bytes of some spans from samples. It waits for no commit."""
+    """Estimate the rows and bytes in some spans by sampling, without waiting for pending commits."""
     passes = leader.sql.remote_filters(call.remote_filter) if call.remote_filter else None
     amount = await run_preemptible(
         stored_amount, leader.engine, call, None if passes is None else lambda key: passes(key, b"")

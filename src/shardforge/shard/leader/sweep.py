@@ -1,7 +1,7 @@
-"""A look at the versions in the dirty spans of a shard, for those that no reader needs.
+"""Scans a shard's dirty (recently written) spans for row versions that no reader needs, and removes them.
 
-RocksDB steps over removed keys in one call, until it has compacted them. So where much is removed, one key in STONES
-stays until then, as a *stepping stone* at which a scan can yield
+Until deleted keys are compacted away, a RocksDB iterator skips a whole run of them in one uninterruptible call. So when
+a sweep removes many keys, it keeps one in STONES until compaction, as a *stepping stone* at which a scan can yield
 (docs/internals/storage-and-repair.md).
 """
 
@@ -19,26 +19,26 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
 SEEK_PAIRS: Final = 8
-"""To begin a span costs as much as this many pairs."""
+"""Seeking to a new span costs as much as reading this many pairs."""
 STONES: Final = 32
 STONES_US: Final = 600_000_000
-"""A stone stays for this long at most. A busy shard asks for no compaction, but RocksDB has made its own by then."""
+"""The maximum lifetime of a stepping stone. A busy shard requests no compaction, but RocksDB runs its own by then."""
 
 
 def is_stone(key: bytes, draw: int) -> bool:
-    """Whether a key's garbage stays. Each draw chooses other keys."""
+    """Whether a key's garbage is kept as a stepping stone. Each value of `draw` selects different keys."""
     return not blake2b(key, digest_size=1, salt=draw.to_bytes(8)).digest()[0] % STONES
 
 
 class Sweep:
-    """One pass over the spans that are dirty at its beginning, in steps."""
+    """One incremental pass over the spans that are dirty when it starts."""
 
     def __init__(self, replica: Replica, until: Timestamp, draw: int, pairs_max: int) -> None:
-        """Sweep for the garbage of the commits up to `until`, which is in no queue. `draw` chooses the stones."""
+        """Sweep for unqueued garbage from commits up to `until`. `draw` seeds the choice of stepping stones."""
         self.retained = Timestamp(0)
-        """The horizon at which the garbage that this sweep had to leave can go, or 0 if it has left none."""
+        """The horizon at which the garbage that this sweep had to retain becomes collectable, or 0 if there is none."""
         self.left_stones = False
-        """Whether garbage below the horizon may have stayed."""
+        """Whether garbage below the horizon may remain."""
         self._replica = replica
         self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds))
         self._until = until
@@ -47,15 +47,15 @@ class Sweep:
 
     @property
     def done(self) -> bool:
-        """Whether it has looked at all its spans."""
+        """Whether all spans have been scanned."""
         return not self._spans
 
     def is_much(self, removed: int) -> bool:
-        """Return whether a step that removes this many pairs must leave stones."""
+        """Return whether a step that removes this many pairs must leave stepping stones."""
         return 3 * removed > self._pairs_max
 
     async def step(self, horizon: Timestamp, deletions_since: Timestamp) -> int:
-        """Remove the garbage among the next pairs, and return its count. Raises: StorageError."""
+        """Remove the garbage among the next pairs, and return the number of keys. Raises: StorageError."""
         keys, size = await run_preemptible(self._next_garbage, horizon), 2 * self._pairs_max
         for at in range(0, len(keys), size):
             outcome = await self._replica.ordered(Collect(keys[at : at + size], horizon, deletions_since))
@@ -69,14 +69,15 @@ class Sweep:
             stones = {key for key in each({mvcc.key_of(one) for one in each(found)}) if is_stone(key, self._draw)}
             others = [one for one in each(found) if mvcc.key_of(one) not in stones]
             keys = others if self.is_much(len(others)) else found
-        # One of several commands may be lost, and a tombstone must not go before what it hides.
+        # If the keys need several commands, one may be lost. Keep the tombstones, which must not be removed before the
+        # versions that they hide.
         if len(keys) > 2 * self._pairs_max:
             keys = [key for key in each(keys) if mvcc.is_row(key)]
         self.left_stones |= len(keys) < len(found)
         return keys
 
     def _look(self, horizon: Timestamp) -> list[bytes]:
-        """Return the garbage among the pairs of one step, which may pass many small spans. It yields."""
+        """Return the garbage among one step's pairs, which may cover many small spans. May yield."""
         outline, spans, left = Outline(self._replica.machine.engine), self._spans, self._pairs_max
         keys: list[bytes] = []
         while spans and left > 0:

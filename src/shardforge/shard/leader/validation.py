@@ -1,6 +1,7 @@
-"""Rule R3: after its timestamp is allocated, a transaction's locks still stand, and what it has read is unchanged.
+"""Validates a commit after its timestamp is allocated: its locks must be held and its reads unchanged (rule R3).
 
-Others run amid the check of many rows. That does no harm: whoever prewrites meanwhile allocates a later timestamp.
+Validating many rows yields to other tasks. That is safe, because any commit that prewrites in the meantime gets a later
+timestamp.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
 CHECKS_A_TURN: Final = limits.declare(__name__, "CHECKS_A_TURN", 256, small=2)
-"""Keys or spans that are looked at before others run."""
+"""The number of keys or spans that are validated between yields."""
 
 
 def check(leader: Leader, call: Check) -> Handled[Done]:
-    """Raise 40001 unless rule R3 holds here. It waits for no commit: one that may come first counts as a change."""
+    """Raise 40001 if rule R3 is violated. A pending commit that may come first is a conflict, and is not awaited."""
     if call.timestamp != INFINITY and call.txn in leader.holders:
         leader.holders[call.txn].committing = True
     if call.reads is not None and not try_check_reads(leader, call.txn, call.reads, call.timestamp):
@@ -41,14 +42,14 @@ async def _check_slowly(leader: Leader, call: Check, reads: Reads) -> Done:
 
 
 def check_locks(leader: Leader, txn: TxnId, lock_epoch: Timestamp) -> None:
-    """Raise 40001 unless the transaction has held its locks without a break (rule R4)."""
+    """Raise 40001 unless the transaction has held its locks continuously (rule R4)."""
     leader.check()
     if not leader.stands(txn, lock_epoch):
         raise lost_locks()
 
 
 async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> None:
-    """Raise 40001 if another's write of what was read has, or may yet have, a timestamp after the snapshot."""
+    """Raise 40001 if another transaction wrote, or may still write, to the read set after the snapshot."""
     since = reads.snapshot
     leader.check()
     for number, key in enumerate(reads.keys, 1):
@@ -63,18 +64,18 @@ async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp
         if not number % CHECKS_A_TURN:
             await yield_now()
         leader.check()
-    if since < leader.machine.collected:  # a deletion may have left no trace
+    if since < leader.machine.collected:  # a tombstone may have been garbage-collected
         raise _dependency_failure()
 
 
 def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) -> bool:
-    """Whether `check_reads` passes without letting others run."""
+    """Return whether `check_reads` passes without yielding."""
     checking = check_reads(leader, txn, reads, until)
     try:
         unbroken(checking.send, None)
     except StopIteration:
         return True
-    except DatabaseError, DeclinedError:  # the call that follows says why
+    except DatabaseError, DeclinedError:  # the caller's fallback to `check_reads` reports the cause
         return False
     checking.close()
     return False

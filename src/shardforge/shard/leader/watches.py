@@ -1,8 +1,9 @@
-"""A watch notes at a shard's leader which keys of some spans are committed, for a watcher in any process.
+"""Implements *watches*, which record a shard's committed keys at its leader for a change feed in any process.
 
-The watcher pulls these *hints*. After a pull, the first new hint wakes it, so nobody polls. A watch ends with its
-tenure, when it has too many hints, and when its watcher has gone. The next pull makes a new one, which says from
-which timestamp on it is complete. So a slow or lost watcher costs writers nothing.
+A watch collects a *hint* (timestamp and key) for each committed write to its spans. Its *watcher* pulls the hints.
+After a pull, the first new hint wakes the watcher, so no polling is needed. A watch ends with its tenure, when it has
+too many hints, or when its watcher is gone. The next pull creates a new watch, which reports the timestamp from which
+it is complete. So a slow or lost watcher never slows down writers.
 """
 
 from __future__ import annotations
@@ -27,11 +28,14 @@ from shardforge.shard.locks.pending import Pending, PendingCommit
 
 PAGE_HINTS = limits.declare(__name__, "PAGE_HINTS", 5000, small=3)
 CHECK_SECONDS: Final = 10.0
-"""So often a watch asks whether its watcher in another process is still there."""
+"""The interval at which a watch checks that its watcher in another process still exists."""
 RETRY_SECONDS: Final = 0.5
 
 WAKE: Final = Method("shard.wake", tuple[int, bool, int], bool)
-"""Takes a watcher, whether it has news, and its watch if that has overflowed. Gives whether it is still there."""
+"""Wakes a watcher, and returns whether it still exists.
+
+The arguments are the watcher's number, whether there are new hints, and the watch's number if it overflowed.
+"""
 
 type Hint = tuple[Timestamp, bytes]
 
@@ -39,30 +43,33 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Watcher(Protocol):
-    """The owner of watches, in its own process."""
+    """The consumer of watches, as seen in its own process."""
 
     def wake(self, overflowed: int) -> None:
-        """A watch has news. `overflowed`: its number if it has ended with too many hints, else 0."""
+        """Called when a watch has new hints.
+
+        `overflowed` is its number if it ended with too many hints, otherwise 0.
+        """
         ...
 
     def shards_changed(self) -> None:
-        """The node's map of the shards has changed."""
+        """Called when the node's shard map has changed."""
         ...
 
 
 class Watch:
-    """A listener of one leader."""
+    """Buffers the hints for one watcher at one leader."""
 
     def __init__(self, leader: Leader, number: int, call: Pull) -> None:
         self.number = number
         self.owner = call.node, call.watcher
-        self.floor = leader.oracle.last  # a leader hears of each timestamp before its listeners do
+        self.floor = leader.oracle.last  # a leader's oracle sees each timestamp before the listeners do
         self.hints: list[Hint] = []
         self.first = 0
-        """So many hints were taken before these."""
+        """The position of `hints[0]`: the number of hints that the watcher has already received."""
         self.ended = False
         self.has_news = False
-        """Whether the watcher has yet to be woken."""
+        """Whether the watcher still needs to be woken."""
         self.changed = Signal()
         self._armed = True
         self._leader = leader
@@ -70,7 +77,7 @@ class Watch:
         self._starts = [start for start, _ in call.spans]
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """Keep a hint for each committed key of the spans. Too many hints end the watch."""
+        """Record a hint for each committed key in the spans. The watch ends if it has too many hints."""
         mine = [(timestamp, key) for key in keys if self._is_mine(key)]
         if mine:
             self.hints += mine
@@ -86,20 +93,21 @@ class Watch:
         return at >= 0 and key < self._call.spans[at][1] and self._call.infix in key
 
     def end(self) -> None:
-        """Listen no more."""
-        self._leader.listeners = [one for one in self._leader.listeners if one is not self]  # it may be in a loop
+        """End the watch and unsubscribe from the leader."""
+        # Build a new list, because the leader may be iterating over the old one.
+        self._leader.listeners = [one for one in self._leader.listeners if one is not self]
         free_later(self.hints)
         self.ended, self.hints = True, []
         self.changed.send()
 
     def forget(self, taken: int) -> None:
-        """The watcher has so many hints."""
+        """Discard the hints that the watcher has received, which number `taken` in total."""
         if taken > self.first:
             del self.hints[: taken - self.first]
             self.first = taken
 
     def answer(self, call: Pull) -> Pulled:
-        """The first hints that the watcher lacks."""
+        """Return the next page of hints that the watcher has not received."""
         if call.watch == self.number:
             self.forget(call.taken)
         self._armed = True
@@ -115,7 +123,7 @@ class Watch:
 
 
 def _pending_in_spans(pending: Pending, call: Pull) -> list[PendingCommit]:
-    """The pending commits that a reader of the spans has to heed (rule R2)."""
+    """Return the pending commits that affect a reader of the spans (rule R2)."""
     return [
         commit
         for commit in pending.commits.values()
@@ -124,31 +132,31 @@ def _pending_in_spans(pending: Pending, call: Pull) -> list[PendingCommit]:
 
 
 def watch_of(leader: Leader | Door, node: NodeId, watcher: int) -> Watch | None:
-    """A watcher's watch at a leader."""
+    """Return a watcher's watch at a leader, or None."""
     listeners = (leader if isinstance(leader, Leader) else cast("Leader", leader.applied)).listeners
     return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, watcher)), None)
 
 
 class Watches:
-    """Answers pulls at one node's leaders, and wakes that node's watchers."""
+    """Serves pulls at one node's leaders, and wakes that node's watchers."""
 
     def __init__(self, leaders: Leaders) -> None:
         self.watchers: dict[int, Watcher] = {}
         self._leaders = leaders
         self._node = leaders.host.node
-        self._numbers = count(leaders.clock.wall_us() + 1)  # watches of the node's last run may still be there
+        self._numbers = count(leaders.clock.wall_us() + 1)  # watches from before a restart may still exist
         leaders.handle(Pull.answered_by(self._on_pull))
         leaders.calls.answer(WAKE, self._on_wake)
         leaders.client.listeners.append(self._on_map)
 
     def register(self, watcher: Watcher) -> int:
-        """The number by which a new watcher pulls."""
+        """Register a watcher, and return the number that identifies it in pulls."""
         number = next(self._numbers)
         self.watchers[number] = watcher
         return number
 
     def unregister(self, number: int) -> None:
-        """End a watcher's watches here. Those at other nodes find out by themselves."""
+        """End a watcher's local watches. Its watches on other nodes detect its absence themselves."""
         del self.watchers[number]
         for leader in self._leaders.led.values():
             if (watch := watch_of(leader, self._node, number)) is not None:
@@ -165,7 +173,7 @@ class Watches:
         return watcher is not None
 
     async def _on_pull(self, leader: Leader, call: Pull) -> Pulled:
-        leader.oracle.hear(call.timestamp)  # what is prewritten from now on is later
+        leader.oracle.hear(call.timestamp)  # commits that prewrite from now on get later timestamps
         for commit in _pending_in_spans(leader.pending, call) if call.pending_max is None else ():
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
@@ -178,7 +186,7 @@ class Watches:
         return watch.answer(call)
 
     async def _attend(self, watch: Watch) -> None:
-        """Wake a watch's owner, for as long as both are there."""
+        """Wake a watch's owner whenever there are new hints, until the watch ends or the owner is gone."""
         leaders, (node, number), there = self._leaders, watch.owner, True
         while there and (watch.has_news or not watch.ended):
             if not watch.has_news:

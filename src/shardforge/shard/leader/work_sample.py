@@ -1,6 +1,7 @@
-"""A sample of a leader's work, from which the gain of a split is predicted (`cluster/forecast.py`). PURE.
+"""Samples a leader's requests, to predict the benefit of a split (`cluster/forecast.py`). PURE.
 
-A commit stays whole in it, because a cut through a transaction makes both halves work for it.
+A commit is sampled as a unit, because a split that divides a transaction makes both halves work for it.
+
 Source: Vitter, Random sampling with a reservoir, 1985 (algorithm R).
 """
 
@@ -15,34 +16,34 @@ from shardforge.shard.locks.claims import is_claim
 
 PIECES_MAX: Final = 512
 KEYS_MAX: Final = 64
-"""Of a piece with more keys, this many stand for all."""
+"""A piece with more keys is represented by a random sample of this size."""
 
 
 class Piece(NamedTuple):
-    """Keys that were read or locked together, or one commit."""
+    """One sampled unit of work: keys that were read or locked together, or one commit."""
 
     keys: list[bytes]
-    """They are sorted. Those of a commit are the written ones."""
+    """The keys in order. For a commit, these are the written keys."""
     weight: float
-    """For how many keys each stands."""
+    """The number of actual keys that each sampled key represents."""
     locked: list[bytes] | None = None
-    """The sorted keys that a commit's transaction holds. None: it is no commit."""
+    """The sorted keys that a committing transaction has locked, or None if the piece is not a commit."""
 
 
 class WorkSample:
-    """Some of the pieces of work since it was made. Each piece has the same chance."""
+    """A uniform random sample of the work since the sample was created."""
 
     def __init__(self) -> None:
-        self._random = Random(1)  # the same in every run of the simulator
+        self._random = Random(1)  # fixed seed, so that simulator runs are deterministic
         self._seen = 0
         self._kept: list[tuple[int, Piece]] = []
 
     def add_requests(self, keys: Sequence[bytes]) -> None:
-        """Note keys that are read or locked."""
+        """Record keys that are read or locked."""
         self._add(keys, None)
 
     def add_commit(self, keys: Sequence[bytes], locked: Iterable[bytes]) -> None:
-        """Note the written and the locked keys of a transaction."""
+        """Record the written and the locked keys of a transaction."""
         self._add(keys, locked)
 
     def _add(self, keys: Sequence[bytes], locked: Iterable[bytes] | None) -> None:
@@ -55,10 +56,10 @@ class WorkSample:
         self._kept[place : place + 1] = [(self._seen, Piece(_sorted_rows(some), len(keys) / len(some), held))]
 
     def pieces(self) -> list[Piece]:
-        """The sample, the oldest piece first."""
+        """Return the sample, oldest piece first."""
         return [piece for _, piece in sorted(self._kept, key=lambda kept: kept[0])]
 
 
 def _sorted_rows(keys: Iterable[bytes]) -> list[bytes]:
-    """A claim continues another key, and no cut may lie inside that one."""
+    """Sort keys, omitting claims. A claim's key extends another key, and a split point must not fall inside that."""
     return sorted([key for key in keys if not is_claim(key)])

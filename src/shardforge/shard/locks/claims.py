@@ -1,9 +1,12 @@
-"""The keys of claims. A claim is a lock by which a transaction shows others a value that it has added (`txn.claims`).
+"""Defines the key format of *claims*: locks by which a transaction exposes a value that it added (`txn.claims`).
+
+Claims that may conflict with each other share a key prefix, called their *guard*:
 
     <guard> 0x00 <value> <transaction:8> <number:8> <length of the guard:4> "claim"
 
-Nobody writes such a key, and no two claims have the same one. A row's key may end alike. It is never listed as a claim,
-because no guard is a prefix of it.
+Such a key is only locked, never written, and is unique to one claim. A row's key may happen to have the same suffix,
+but it is never listed as a claim, because no guard is a prefix of it.
+
 PURE.
 """
 
@@ -21,7 +24,7 @@ _TAIL: Final = struct.Struct(">QQI5s")
 
 
 def claim_key(guard: bytes, value: bytes, txn: TxnId, number: int) -> bytes:
-    """The key of a new claim. The transaction uses each number once."""
+    """Return the key of a new claim. The transaction must use each `number` only once."""
     return guard + b"\x00" + value + _TAIL.pack(txn, number, len(guard), _MARK)
 
 
@@ -35,25 +38,25 @@ def _guard_of(key: bytes) -> bytes:
 
 
 def claimed_value(key: bytes) -> bytes:
-    """The value that a claim shows."""
+    """Return the value that a claim exposes."""
     return key[len(_guard_of(key)) + 1 : -_TAIL.size]
 
 
 class ClaimIndex:
-    """The claims among one transaction's locks, by their guards."""
+    """The claims among one transaction's locks, indexed by guard."""
 
     def __init__(self) -> None:
         self.count = 0
         self._keys: dict[bytes, dict[bytes, None]] = {}
 
     def add(self, key: bytes) -> None:
-        """Note a claim, unless it is known."""
+        """Add a claim, unless it is already present."""
         keys = self._keys.setdefault(_guard_of(key), {})
         self.count += key not in keys
         keys[key] = None
 
     def discard(self, key: bytes) -> None:
-        """Forget a lock that was given back, if it is a claim."""
+        """Remove a released lock, if it is a claim."""
         if is_claim(key) and key in self._keys.get(guard := _guard_of(key), ()):
             self.count -= 1
             del self._keys[guard][key]
@@ -61,5 +64,5 @@ class ClaimIndex:
                 del self._keys[guard]
 
     def under(self, guard: bytes) -> list[bytes]:
-        """The claims under a guard, the oldest first."""
+        """Return the claims under a guard, oldest first."""
         return list(self._keys.get(guard, ()))

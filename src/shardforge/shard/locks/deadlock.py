@@ -1,8 +1,9 @@
-"""Deadlocks: cycles of the waits-for graph, and the wait at which each is broken.
+"""Finds deadlocks, which are cycles in the waits-for graph, and chooses the wait at which to break each.
 
-A waiter has edges to the holders in its way. Only if there are none, it has edges to waiters before it, and then it can
-overtake them. So a cycle needs a victim only if no order of the queues would end it. One node and the search across
-nodes use these same functions, and so choose the same victim.
+A waiter has edges to the holders that block it. Only if there are none does it have edges to the waiters ahead of it,
+and then it can overtake them. So a transaction is aborted only if no reordering of the queues would break the cycle.
+Local and cross-node detection use the same functions, and therefore choose the same victim.
+
 PURE.
 """
 
@@ -15,24 +16,25 @@ from shardforge.ids import TxnId
 
 
 class Edge(NamedTuple):
-    """A wait of a transaction, that of a session for its transaction, or that of a lock for its holders."""
+    """Outgoing waits-for edges: of a waiting transaction, a session to its transaction, or a lock to its holders."""
 
     waiter: TxnId
     blockers: list[TxnId]
     number: int
-    """A node numbers its waits, so a second look can tell that it sees the same one. Other edges have 0."""
+    """The wait's number on its node, which lets a later check recognize the same wait. It is 0 for other edges."""
     began_us: int
     """When the waiting transaction began."""
     overtakes: bool
-    """Whether the wait ends if it goes to the head of its queue."""
+    """Whether moving the wait to the head of its queue would end it."""
 
 
 def find_cycles(starts: Iterable[TxnId], edges_of: Callable[[TxnId], Iterable[Edge]]) -> Iterator[list[Edge]]:
-    """Yield the cycles that can be reached from `starts`, each in waiting order.
+    """Yield the cycles that are reachable from `starts`, each in waits-for order.
 
-    The search goes on as if each cycle had been broken at its victim. It asks for the edges of each waiter once.
+    The search continues as if each cycle had been broken at its victim. It calls `edges_of` once per waiter.
     """
-    steps: dict[TxnId, list[tuple[Edge, TxnId]]] = {}  # those that may still lead to a cycle; the next one is last
+    # Each waiter's edges that may still lead to a cycle. The last is explored next.
+    steps: dict[TxnId, list[tuple[Edge, TxnId]]] = {}
     for start in starts:
         path, depths = [start], {start: 0}
         while path:
@@ -58,9 +60,9 @@ def find_cycles(starts: Iterable[TxnId], edges_of: Callable[[TxnId], Iterable[Ed
 
 
 def choose_victim(cycle: Sequence[Edge]) -> Edge:
-    """The wait of the oldest transaction that can overtake, or else of the youngest, which has the least work to lose.
+    """Choose the oldest transaction that can overtake, or else the youngest, which has the least work to lose.
 
-    Ages come from the clocks of different nodes. Any total order would be sound.
+    Start times come from the clocks of different nodes. That is safe, because any total order would be correct.
     """
     overtaking = [edge for edge in cycle if edge.overtakes]
     return min(overtaking, key=_began) if overtaking else max([edge for edge in cycle if edge.number], key=_began)

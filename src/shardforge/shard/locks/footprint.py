@@ -1,8 +1,9 @@
-"""A *footprint* is a few spans that stand for the keys of a large commit, in a form that is read as it is sent. PURE.
+"""Computes *footprints*: a few spans that cover the keys of a large commit. PURE.
 
-It is a sorted list with the start and the end of each span. The buckets of hashed tables are left out of it, so one
-span serves an index in all its buckets.
-Invariant: a footprint covers every key of its commit. It may cover others too.
+A footprint is a flat sorted list of the spans' start and end keys, so it can be searched in the form in which it is
+sent. The bucket numbers of hashed tables are stripped, so that one span covers an index in all its buckets.
+
+Invariant: a footprint covers every key of its commit. It may cover other keys too.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from shardforge.shard.locks.key_spans import KEYS_A_STEP, KeySpans, bounds_aroun
 SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 256, small=4)
 
 _HASHED: Final = b"h"
-"""The keys below this prefix have a shard key (see `keys`)."""
+"""Keys that sort before this prefix have a shard key (see `keys`)."""
 _HASHED_END: Final = b"i"
 _BUCKET_END: Final = 3
 
 
 def footprint_of(keys: Sequence[bytes], spans: Iterable[Bounds]) -> list[bytes]:
-    """Return the footprint of all that begins with one of some sorted keys, or lies in some spans. It yields."""
+    """Return a footprint that covers `spans`, and every key prefixed by one of the sorted `keys`. May yield."""
     found = KeySpans()
     found.widen([_without_bucket(start, end) for start, end in spans])
     for some in _spans_of(keys):
@@ -36,7 +37,7 @@ def footprint_of(keys: Sequence[bytes], spans: Iterable[Bounds]) -> list[bytes]:
 
 
 def _spans_of(keys: Sequence[bytes]) -> Iterator[list[Bounds]]:
-    """Each row may have a shard key of its own. A span for each would take long, so runs of such keys share one."""
+    """Yield spans that cover the keys. Keys with a shard key are grouped, because a span for each would be slow."""
     count = bisect_left(keys, _HASHED)
     run = count // SPANS_MAX + 1
     yield [bounds_around(keys[at], keys[min(at + run, count) - 1]) for at in range(0, count, run)]
@@ -53,7 +54,7 @@ def _without_bucket(start: bytes, end: bytes) -> Bounds:
 
 
 def overlaps(footprint: Sequence[bytes], start: bytes, end: bytes) -> bool:
-    """Whether a footprint covers a key of a span."""
+    """Whether a footprint covers any key in [start, end)."""
     low, high = _without_bucket(start, end)
     at = bisect_right(footprint, low)
     return at % 2 == 1 or (at < len(footprint) and footprint[at] < high)

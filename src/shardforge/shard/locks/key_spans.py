@@ -1,6 +1,6 @@
-"""A bounded number of spans that stand for any number of keys, and locks on such spans. PURE.
+"""Approximates any number of keys by a bounded set of spans, and defines locks on such spans. PURE.
 
-Invariant: the spans cover every key that was added. They may cover others too.
+Invariant: the spans cover every key that was added. They may cover other keys too.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.locks.locks import LockStrength
 
 PLACE_BYTES: Final = 11
-"""Keys of one bucket, table and index have these bytes in common (see `keys`)."""
+"""The length of the prefix that is shared by all keys of one bucket, table and index (see `keys`)."""
 SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 4096, small=4)
 BOUND_BYTES: Final = 48
-"""Bounds are cut to this length, so that long keys take no more memory than short ones."""
+"""Bounds are truncated to this length, so that long keys take no more memory than short ones."""
 KEYS_A_STEP: Final = limits.declare(__name__, "KEYS_A_STEP", 2048, small=3)
 
 _START: Final = itemgetter(0)
@@ -30,20 +30,20 @@ _PLACE: Final = itemgetter(slice(PLACE_BYTES))
 
 
 class KeySpans:
-    """Spans in order, of which no two overlap."""
+    """A sorted list of non-overlapping spans."""
 
     def __init__(self, bounds: Iterable[Bounds] = ()) -> None:
         self.bounds = list(bounds)
 
     def add(self, keys: Iterable[bytes]) -> None:
-        """Widen the spans to cover these keys too. Other tasks may run meanwhile."""
+        """Widen the spans to cover these keys too. May yield."""
         left = iter(keys)
         while some := sorted(islice(left, KEYS_A_STEP)):
             self.widen(bounds_of(some))
             yield_point()
 
     def widen(self, new: Iterable[Bounds]) -> None:
-        """Cover these spans too. It costs by their number, unless the spans become too many."""
+        """Add spans. The cost is proportional to their number, unless the result has to be coarsened."""
         bounds = self.bounds
         for start, end in new:
             low, high = bisect_left(bounds, start, key=_END), bisect_right(bounds, end, key=_START)
@@ -53,7 +53,7 @@ class KeySpans:
         self.coarsen(SPANS_MAX)
 
     def coarsen(self, count: int) -> None:
-        """Join the nearest spans until at most `count` are left."""
+        """Merge the closest spans until at most `count` are left."""
         while len(self.bounds) > count:
             self.bounds = _halved(self.bounds)
 
@@ -63,7 +63,7 @@ class KeySpans:
         return at < len(self.bounds) and self.bounds[at][0] <= key
 
     def first_in(self, start: bytes, end: bytes) -> bytes | None:
-        """The first key of [start, end) that is covered."""
+        """Return the first covered key in [start, end), or None."""
         at = bisect_right(self.bounds, start, key=_END)
         return max(start, self.bounds[at][0]) if at < len(self.bounds) and self.bounds[at][0] < end else None
 
@@ -72,23 +72,23 @@ class KeySpans:
         return [(max(low, start), min(high, end)) for low, high in self.bounds if low < end and start < high]
 
     def drop_below(self, key: bytes) -> None:
-        """Cover no key below this one any more."""
+        """Remove all coverage below `key`."""
         del self.bounds[: bisect_right(self.bounds, key, key=_END)]
         if self.bounds:
             self.bounds[0] = max(key, self.bounds[0][0]), self.bounds[0][1]
 
 
 class SpanLock(NamedTuple):
-    """Row locks of one strength, whose keys nobody remembers."""
+    """Row locks of one strength, tracked as spans instead of individual keys."""
 
     strength: LockStrength
     only_written: bool
-    """Whether it holds only the keys with an intent of its transaction. Otherwise it holds every key with a row."""
+    """If true, the lock applies only to keys with an intent of its transaction. Otherwise, to every key with a row."""
     bounds: Sequence[Bounds]
 
 
 def bounds_of(keys: Sequence[bytes]) -> list[Bounds]:
-    """Return a span for each place of some sorted keys. It looks at few of the keys."""
+    """Return one span for each bucket, table and index among the sorted `keys`. It uses binary search."""
     found: list[Bounds] = []
     at = 0
     while at < len(keys):
@@ -99,7 +99,7 @@ def bounds_of(keys: Sequence[bytes]) -> list[Bounds]:
 
 
 def bounds_around(first: bytes, last: bytes) -> Bounds:
-    """Return a span with short bounds that has two keys, and all that begin with them."""
+    """Return a span with short bounds that contains both keys and every key that they are a prefix of."""
     return first[:BOUND_BYTES], prefix_end(last[:BOUND_BYTES])
 
 
@@ -108,7 +108,7 @@ def _gap(end: bytes, start: bytes) -> int:
 
 
 def _joined(spans: Sequence[Bounds], gap_max: int) -> list[Bounds]:
-    """Join the sorted spans that overlap, or between which the gap is at most `gap_max`."""
+    """Merge the sorted spans that overlap or are separated by a gap of at most `gap_max`."""
     found = [spans[0]]
     for span in spans:
         start, end = found[-1]
@@ -120,6 +120,6 @@ def _joined(spans: Sequence[Bounds], gap_max: int) -> list[Bounds]:
 
 
 def _halved(spans: Sequence[Bounds]) -> list[Bounds]:
-    """Close the narrower half of the gaps. Those inside a table are narrower than those between two tables."""
+    """Close the narrower half of the gaps. Gaps within a table are narrower than gaps between tables."""
     gaps = sorted(_gap(spans[at - 1][1], spans[at][0]) for at in range(1, len(spans)))
     return _joined(spans, max(1, gaps[len(gaps) // 2]))

@@ -1,14 +1,18 @@
-"""Row locks of one shard's leader: PostgreSQL's four strengths, re-entrant, upgradable.
+"""Implements a shard leader's row locks, in PostgreSQL's four strengths. Locks are reentrant and upgradable.
 
-The table answers at once (`acquire`) or queues a request (`enqueue`) whose `on_grant` is called when it is granted;
-whoever waits makes the future. It knows nothing of time, deadlock or durability: timeouts are `cancel`, cycles are
-`deadlock`, and the next leader fills its table by a reclaim (rule R6).
+`acquire` succeeds or fails immediately. `enqueue` queues a request and calls its `on_grant` when it is granted, so the
+caller supplies any future. The table does not handle timeouts (callers use `cancel`), deadlocks (see `deadlock`) or
+durability (the next leader rebuilds its table with a lock reclaim, rule R6).
 
-Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a
-conflicting waiter before it. A request that conflicts with no holder is granted ahead of the queue, as in PostgreSQL.
-Otherwise the check of a foreign key would wait for a DELETE that is itself waiting, and more transactions would
-deadlock. `PASSES_MAX` keeps a stream of such requests from starving that DELETE.
+Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a conflicting waiter
+ahead of it.
+
+As in PostgreSQL, a request that conflicts with no holder is granted ahead of the queue. Otherwise a foreign key check
+would wait for a DELETE that is itself waiting, and more transactions would deadlock. `PASSES_MAX` prevents a stream of
+such requests from starving that DELETE.
+
 Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/access/heap/README.tuplock.
+
 PURE.
 """
 
@@ -26,15 +30,13 @@ from shardforge.shard.locks.queue import LockQueue, Request
 
 
 class LockStrength(enum.IntEnum):
-    """The row-lock strengths, weakest first; each conflicts with all that weaker ones do."""
+    """The row lock strengths, weakest first. Each conflicts with everything that the weaker ones conflict with."""
 
     KEY_SHARE = 0
     SHARE = 1
     NO_KEY_UPDATE = 2
     FOR_UPDATE = 3
-    """This strength conflicts as UPDATE does, but its holder has not deleted the row: an INSERT of the same key need
-    not wait.
-    """
+    """Conflicts like UPDATE, but the holder has not deleted the row, so an INSERT of the same key need not wait."""
     UPDATE = 4
 
 
@@ -49,15 +51,15 @@ CONFLICTS: tuple[tuple[bool, ...], ...] = (
 
 _CONFLICT_BITS: Final = [sum(1 << held for held in range(len(row)) if row[held]) for row in CONFLICTS]
 _STRENGTHS: Final = {1 << strength.value: strength for strength in LockStrength}
-"""The strength of each bit. A holder of a row has one bit, that of its strongest lock."""
+"""Maps a mode bit to its strength. A holder has one bit per row, that of its strongest lock."""
 PASSES_MAX: Final = 32
-"""The most requests that pass a waiter after the holders that it has met at its arrival are gone."""
+"""How many requests may bypass a waiter after the holders that originally blocked it are gone."""
 
 Hold = tuple[TxnId, LockStrength]
 
 
 class Waiter:
-    """A request for a row."""
+    """A queued request for a row lock."""
 
     __slots__ = ("key", "request")
 
@@ -73,9 +75,9 @@ class LockTable:
         """With `in_turn`, no request overtakes a conflicting waiter. PostgreSQL's advisory locks work this way."""
         self._in_turn = in_turn
         self._rows: KeyTable[Hold | LockQueue[TxnId]] = KeyTable()
-        """A row with one holder and no waiter is a bare `Hold`."""
+        """A row with one holder and no waiters is stored as a plain `Hold`, without a queue."""
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
-        """The last `Hold` that was made. A transaction that locks many rows shares this one object among them."""
+        """The most recently created `Hold`. A transaction that locks many rows shares this object among them."""
         self.waiting = 0
 
     def __len__(self) -> int:
@@ -83,7 +85,7 @@ class LockTable:
         return len(self._rows)
 
     def acquire(self, key: bytes, txn: TxnId, strength: LockStrength) -> bool:
-        """Take the lock now, or change nothing and return False."""
+        """Acquire the lock without waiting, or change nothing and return False."""
         rows = self._rows
         row = rows.get(key)
         if row is None:
@@ -126,7 +128,7 @@ class LockTable:
         return True
 
     def overdue_waiter(self, key: bytes, txn: TxnId, strength: int) -> TxnId | None:
-        """The waiter that this request may not pass, because `PASSES_MAX` others have."""
+        """Return the waiter that this request must not bypass, because `PASSES_MAX` others already have, or None."""
         row = self._rows.get(key)
         if not isinstance(row, LockQueue) or row.holders.get(txn, 0) >> strength:
             return None
@@ -134,16 +136,16 @@ class LockTable:
         return passed.owner if passed is not None and passed.passes >= PASSES_MAX else None
 
     def impose(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
-        """Grant a lock whoever is in its way, for example because an earlier leader has granted it."""
+        """Grant a lock regardless of conflicts, for example because an earlier leader granted it."""
         if not self.acquire(key, txn, strength):
             _strengthen(self._queue_of(key), txn, strength)
 
     def are_free(self, keys: Sequence[bytes]) -> bool:
-        """Whether nobody holds any of the keys."""
+        """Whether none of the keys is locked."""
         return not self._rows.has_any(keys)
 
     def acquire_all(self, keys: Sequence[bytes], txn: TxnId, strength: LockStrength) -> None:
-        """Take locks on keys that `are_free`."""
+        """Lock keys for which `are_free` is true."""
         self._last = (txn, strength)
         self._rows.set_all(keys, self._last)
 
@@ -156,7 +158,7 @@ class LockTable:
         return Waiter(key, request)
 
     def cancel(self, waiter: Waiter) -> None:
-        """Withdraw a request, and grant those that it has blocked. A request that was granted stays so."""
+        """Withdraw a request, and grant the requests that it was blocking. An already granted request stays granted."""
         request = waiter.request
         if request.is_queued:
             request.queue.remove(request)
@@ -164,14 +166,14 @@ class LockTable:
             self._grant(waiter.key, request.queue)
 
     def overtake(self, waiter: Waiter) -> None:
-        """Move a queued request to the head of its queue, to end a deadlock."""
+        """Move a queued request to the head of its queue, to break a deadlock."""
         request, queue = waiter.request, waiter.request.queue
         queue.remove(request)
         queue.add(request, queue.first())
         self._grant(waiter.key, queue)
 
     def release(self, key: bytes, txn: TxnId) -> None:
-        """Drop the transaction's lock on the row and grant whoever can go next."""
+        """Release the transaction's lock on the row, and grant the waiters that are now unblocked."""
         row = self._rows.get(key)
         if type(row) is tuple:
             if row[0] == txn:
@@ -181,7 +183,7 @@ class LockTable:
             self._grant(key, row)
 
     def downgrade(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
-        """Set the transaction's lock back to a weaker strength (a savepoint was rolled back)."""
+        """Downgrade the transaction's lock to a weaker strength, as after a rollback to a savepoint."""
         row = self._rows.get(key)
         if type(row) is tuple:
             if row[0] == txn:
@@ -200,14 +202,17 @@ class LockTable:
         return row[1] if row[0] == txn else None
 
     def holders(self, key: bytes) -> Iterable[Hold]:
-        """Everyone who holds the row."""
+        """Return all holders of the row."""
         row = self._rows.get(key)
         if row is None:
             return ()
         return _holds(row) if isinstance(row, LockQueue) else (row,)
 
     def holders_against(self, key: bytes, txn: TxnId, strength: LockStrength) -> Iterable[TxnId]:
-        """The other holders that conflict with a request, some of them twice. Change no lock while iterating."""
+        """Return the other holders that conflict with a request, possibly twice.
+
+        Do not change locks while iterating.
+        """
         row = self._rows.get(key)
         if row is None:
             return ()
@@ -222,7 +227,7 @@ class LockTable:
         return None if first is None else first.owner
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
-        """Yield (key, transaction, strength, granted) for every lock and waiter. Other tasks may run in between."""
+        """Yield (key, transaction, strength, granted) for every lock and waiter. Other tasks may run between items."""
         for key in chain.from_iterable(map(each, map(list, self._rows.parts()))):
             row = self._rows.get(key)
             if isinstance(row, LockQueue):

@@ -1,6 +1,6 @@
-"""The pending commits of one shard: what its leader knows of each commit from its beginning until it is in the engine.
+"""Tracks a shard's pending commits: the leader's in-memory state for each commit until it is in the engine.
 
-A `PendingCommit` stands for all keys that one transaction is committing in this shard. One key goes this way:
+A `PendingCommit` covers all keys that one transaction is committing in this shard. A key moves through these states:
 
     free --> locked --> PREWRITTEN -----------------------------------------> free
                           |       the deciding entry is applied, or refused     ^
@@ -11,11 +11,13 @@ A `PendingCommit` stands for all keys that one transaction is committing in this
 Readers wait while the key is PREWRITTEN, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
 writer may lock and prewrite the key.
 
-A very large commit does not list its keys. It has *spans*, in which its intents in the engine tell its keys.
+A very large commit does not list its keys. It has *spans* instead, and its keys are those with one of its intents in
+these spans.
 
-Invariant: a key has one open pending commit at most (row locks exclude writers; rule R1), so a reader that finds none
-may trust the engine alone, and pays one dictionary look-up to know it (rule R2).
-PURE: whoever waits gives a callback.
+Invariant: a key has at most one undecided pending commit, because row locks exclude other writers (rule R1). So a
+reader that finds none can rely on the engine alone, and that check costs one dictionary lookup (rule R2).
+
+PURE: waiters register callbacks.
 """
 
 from __future__ import annotations
@@ -35,88 +37,88 @@ _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 
 
 class Phase(enum.Enum):
-    """How far a pending commit has come."""
+    """The state of a pending commit."""
 
     PREWRITTEN = enum.auto()
-    """Its writes are only in this tenure's memory. They go into the log with the decision."""
+    """The writes exist only in this tenure's memory. They are logged together with the decision."""
     PREPARED = enum.auto()
-    """Its writes are intents, or are ordered as such. The record beside its anchor decides."""
+    """The writes are intents, or have been proposed as intents. The commit record at the anchor decides the outcome."""
     ENDING = enum.auto()
-    """The verdict is known. Its files are being linked, or its aborted intents removed."""
+    """The outcome is known. The commit's files are being ingested, or its aborted intents are being removed."""
     COMMITTED = enum.auto()
-    """Its intents are the newest versions, and are being resolved."""
+    """The intents are visible as the newest versions, and are being resolved."""
 
 
 class PendingCommit:
     """The keys that one transaction is committing in one shard."""
 
     def __init__(self, txn: TxnId, floor: Timestamp, keys: Sequence[bytes], ordered: list[bytes] | None = None) -> None:
-        """A caller that has sorted the keys already passes them as `ordered`."""
+        """A caller that has already sorted the keys passes them as `ordered`."""
         self.txn = txn
         self.floor = floor
-        """The commit's timestamp will be above this one."""
+        """An exclusive lower bound on the commit timestamp."""
         self.keys = keys
         self.intents = keys
-        """The keys that have an intent. These are all keys, unless some come in files."""
+        """The keys that have an intent. That is all of them, unless some arrive in files."""
         self.files: Sequence[bytes] = ()
-        """The first keys of the files, each of which has an intent (`command.PrepareFile`)."""
+        """The first key of each file. Each of these keys has an intent for its file (`command.PrepareFile`)."""
         self.timestamp = Timestamp(0)
         """The commit timestamp, 0 while unknown."""
         self.values: dict[bytes, bytes | None] | None = None
-        """The prepared writes that are not versions yet."""
+        """The prepared writes that have not been resolved into versions yet."""
         self.anchor = b""
-        """The key beside which the commit record lies. It is set when the commit is prepared."""
+        """The key at which the commit record is stored. Set when the commit is prepared."""
         self.below: dict[bytes, PendingCommit] = _NOTHING_BELOW
         """For each key, the older pending commit on it, which is committed but not yet resolved."""
         self.phase = Phase.PREWRITTEN
         self.resolve_first: Callable[[Collection[bytes]], None] | None = None
-        """While the intents are being resolved, this has some keys resolved ahead of any later command."""
+        """Set during intent resolution. It resolves the given keys ahead of any later command."""
         self.places: Collection[bytes] = ()
-        """The prefixes of its keys, where the keys are too many to sort."""
+        """The prefixes of the keys, if the keys are too many to sort."""
         self.spans: KeySpans | None = None
-        """The spans in which the unresolved intents lie, if `intents` does not list them."""
+        """The spans that contain the unresolved intents, if `intents` does not list them."""
         self.is_scanned = False
-        """Whether a long scan has read its intents since the last step of their resolution."""
+        """Whether a long scan has read the intents since the last resolution step."""
         self._sorted = ordered
         self._footprint: list[bytes] | None = None
         self._resolved = 0
-        """The engine holds the outcome of this many of the sorted keys, from the first on."""
+        """The length of the prefix of the sorted keys that is already resolved in the engine."""
         self._waiters: list[Callable[[], None]] = []
 
     @property
     def committed(self) -> bool:
-        """Whether readers and writers may use its values."""
+        """Whether readers and writers may use the commit's values."""
         return self.phase is Phase.COMMITTED
 
     @property
     def ending(self) -> bool:
-        """Whether its verdict is being carried out."""
+        """Whether the outcome is known and is being applied."""
         return self.phase is Phase.ENDING or self.phase is Phase.COMMITTED
 
     def prepare(self, anchor: bytes) -> None:
-        """Note that the commit's writes become intents, which name the anchor."""
+        """Move to PREPARED: the commit's writes become intents that refer to `anchor`."""
         assert self.phase is Phase.PREWRITTEN, "it is prepared once"
         self.phase, self.anchor = Phase.PREPARED, anchor
 
     def end(self) -> bool:
-        """Note that the verdict is known. Return whether the commit has intents to resolve."""
+        """Move to ENDING, because the outcome is known. Return whether there are intents to resolve."""
         assert not self.ending, "it ends once"
         before, self.phase = self.phase, Phase.ENDING
         return before is Phase.PREPARED
 
     def show(self) -> None:
-        """Let readers take the commit's intents as the newest versions."""
+        """Move to COMMITTED, which makes the intents visible as the newest versions."""
         assert self.phase is Phase.ENDING, "the verdict comes first"
         self.phase = Phase.COMMITTED
 
     def hides_from(self, timestamp: Timestamp) -> bool:
-        """Whether a reader at `timestamp` needs the outcome (rule R2)."""
+        """Whether a reader at `timestamp` depends on this commit's outcome (rule R2)."""
         if self.timestamp:
             return self.timestamp <= timestamp
         return self.floor < timestamp
 
     def touches(self, start: bytes, end: bytes) -> bool:
-        """Whether one of the keys is in [start, end), or might be."""
+        """Whether any of the keys is, or might be, in [start, end)."""
         if self.spans is not None and self.spans.first_in(start, end) is not None:
             return True
         if self.places:
@@ -133,7 +135,7 @@ class PendingCommit:
     def narrowed(self, start: bytes, end: bytes, count: int, *, reverse: bool) -> tuple[bytes, bytes]:
         """Return the first part of [start, end), or the last if `reverse`, that has at most `count` listed keys."""
         edge = None if self.spans is None else self.spans.first_in(start, end)
-        if edge is not None and edge > start:  # a scan must not step over the intents that are gone
+        if edge is not None and edge > start:  # a scan must not step over the tombstones of resolved intents
             return (edge, end) if reverse else (start, edge)
         if self.places:
             return start, end
@@ -148,34 +150,37 @@ class PendingCommit:
         return (keys[behind - count], end) if reverse else (start, keys[first + count])
 
     def note_resolved(self, keys: Sequence[bytes], count: int) -> None:
-        """Note that the first `count` of these keys are resolved. If they are in order, scans pass them from now on."""
+        """Record that the first `count` of `keys` are resolved. If they are sorted, scans skip them from now on."""
         if keys is self._sorted:
             self._resolved = min(count, len(keys))
 
     def footprint(self) -> list[bytes]:
-        """The spans that other processes are told in place of its keys. The first call computes them, and yields."""
+        """Return the spans that other processes get instead of the keys.
+
+        The first call computes them, and may yield.
+        """
         if self._footprint is None:
             keys = chunks.sorted_keys(self.places) if self.places else self.sorted_keys()
             self._footprint = footprint_of(keys, () if self.spans is None else self.spans.bounds)
         return self._footprint
 
     def sorted_keys(self) -> list[bytes]:
-        """The keys in order; sorted when first asked for."""
+        """Return the keys in order, sorting them on first use."""
         if self._sorted is None:
             self._sorted = sorted(self.keys)
         return self._sorted
 
     def when_decided(self, callback: Callable[[], None]) -> None:
-        """Have `callback` called once, when the commit's values can be read or the pending commit is removed."""
+        """Call `callback` once, when the commit's values become readable or the pending commit is removed."""
         self._waiters.append(callback)
 
     @property
     def is_awaited(self) -> bool:
-        """Whether somebody waits for it."""
+        """Whether the commit has waiters."""
         return bool(self._waiters)
 
     def wake_waiters(self) -> None:
-        """Call the callbacks that `when_decided` has got."""
+        """Run the callbacks that were registered with `when_decided`."""
         waiters = self._waiters
         if waiters:
             self._waiters = []
@@ -184,30 +189,33 @@ class PendingCommit:
 
 
 class PendingWatcher:
-    """Somebody who keeps other processes informed of a leader's pending commits."""
+    """An observer that publishes a leader's pending commits to other processes."""
 
     @abstractmethod
     def prewritten(self, commit: PendingCommit) -> None:
-        """A pending commit was added, or has further keys. No timestamp was allocated for that yet (rule R1)."""
+        """Called when a pending commit is added or gains keys, before its timestamp is allocated (rule R1)."""
 
     @abstractmethod
     def removed(self, txn: TxnId) -> None:
-        """A pending commit is gone. The engine holds its outcome."""
+        """Called when a pending commit is removed. Its outcome is in the engine."""
 
     @abstractmethod
     def end(self) -> None:
-        """The tenure is over. The pending commits are about to be forgotten, though their outcomes are open."""
+        """Called when the tenure ends. The pending commits are about to be dropped, although they may be undecided."""
 
 
 class Pending:
     """The pending commits of one shard's leader, by key."""
 
     def __init__(self, writer_of: Callable[[bytes], TxnId | None]) -> None:
-        """`writer_of` returns the transaction that has an intent on a key. Any lookup may raise its DamageError."""
+        """`writer_of` returns the transaction with an intent on a key.
+
+        Its DamageError can propagate from any lookup.
+        """
         self._writer_of = writer_of
         self.with_spans: list[PendingCommit] = []
         self.by_key: KeyTable[PendingCommit] = KeyTable()
-        """The newest pending commit of each key; older, committed ones hang below it."""
+        """The newest pending commit on each key. Older, committed ones are chained through `below`."""
         self.commits: dict[TxnId, PendingCommit] = {}
         self.watcher: PendingWatcher | None = None
 
@@ -225,10 +233,10 @@ class Pending:
         return any(self.on(key) is not None for key in keys) if self.with_spans else self.by_key.has_any(keys)
 
     def add(self, commit: PendingCommit) -> bool:
-        """Set a pending commit on all of its keys. If another one on any key is undecided, set none and return False.
+        """Add a pending commit on all its keys. If any key has another undecided commit, add none and return False.
 
-        A committed one is not in the way. Its resolution comes before any later command in the log, and it stays below
-        the new one for readers at earlier timestamps.
+        A committed one is not a conflict. Its resolution precedes any later command in the log, and it stays chained
+        below the new one for readers at earlier timestamps.
         """
         self.open(commit)
         if self.extend(commit, commit.keys):
@@ -237,9 +245,9 @@ class Pending:
         return False
 
     def open(self, commit: PendingCommit) -> None:
-        """Register a pending commit of many keys, on which `extend` then sets it part by part.
+        """Register a pending commit with many keys, which `extend` then adds in batches.
 
-        Scans already wait for all of its keys.
+        Scans wait for all of its keys from now on.
         """
         assert commit.txn not in self.commits, "one pending commit a transaction and shard"
         self.commits[commit.txn] = commit
@@ -249,9 +257,9 @@ class Pending:
             self.watcher.prewritten(commit)
 
     def extend(self, commit: PendingCommit, keys: Collection[bytes]) -> bool:
-        """Set a pending commit on some of its keys. If another one on any is undecided, set none and return False.
+        """Add a pending commit on some of its keys. If any has another undecided commit, add none and return False.
 
-        The result is also False if the tenure has ended since `open`. After False, `remove` clears the earlier parts.
+        Also return False if the tenure has ended since `open`. After False, `remove` clears the earlier batches.
         """
         if self.commits.get(commit.txn) is not commit:
             return False
@@ -275,7 +283,7 @@ class Pending:
         return True
 
     def widen(self, commit: PendingCommit, keys: list[bytes]) -> None:
-        """Add further keys to a pending commit. No other undecided commit may have them."""
+        """Add more keys to a pending commit. No other undecided commit may have them."""
         commit.keys = commit.intents = commit._sorted = sorted([*commit.keys, *keys])
         commit._footprint = None
         self.extend(commit, keys)
@@ -283,14 +291,14 @@ class Pending:
             self.watcher.prewritten(commit)
 
     def remove(self, commit: PendingCommit) -> None:
-        """Remove a pending commit, once the engine holds its outcome and that of those below it."""
+        """Remove a pending commit once the engine contains its outcome and the outcomes of the commits below it."""
         if self.commits.get(commit.txn) is not commit:
             return
         self.release(commit, commit.keys)
         self.close(commit)
 
     def close(self, commit: PendingCommit) -> None:
-        """Remove a pending commit that was released from all of its keys, and wake its waiters."""
+        """Remove a pending commit that has been released from all its keys, and wake its waiters."""
         if self.commits.get(commit.txn) is commit:
             del self.commits[commit.txn]
             if commit.spans is not None:
@@ -300,9 +308,9 @@ class Pending:
             commit.wake_waiters()
 
     def release(self, commit: PendingCommit, keys: Collection[bytes]) -> None:
-        """Take the commit off these keys, whose outcome the engine holds; when it is off all of them, `close` it.
+        """Detach the commit from keys whose outcome is in the engine. Call `close` once all keys are released.
 
-        Others may write them from now on, so scans must not find its values there any more.
+        Other transactions may write these keys from now on, so scans must no longer find this commit's values there.
         """
         if self.commits.get(commit.txn) is not commit:
             return
@@ -328,7 +336,7 @@ class Pending:
                 above = under if under is not commit else None
 
     def clear(self) -> None:
-        """Remove all pending commits, because the tenure is over. Their waiters are woken, and ask again."""
+        """Remove all pending commits at the end of the tenure. Their waiters are woken and retry."""
         if self.watcher is not None:
             self.watcher.end()
         commits = list(self.commits.values())
@@ -339,14 +347,14 @@ class Pending:
             commit.wake_waiters()
 
     def visible(self, key: bytes, timestamp: Timestamp) -> PendingCommit | None:
-        """The newest pending commit that a reader of `key` at `timestamp` must heed (rule R2)."""
+        """Return the newest pending commit that affects a reader of `key` at `timestamp` (rule R2)."""
         commit = self.on(key)
         while commit is not None and not commit.hides_from(timestamp):
             commit = commit.below.get(key)
         return commit
 
     def visible_in(self, start: bytes, end: bytes, timestamp: Timestamp) -> list[PendingCommit]:
-        """The pending commits that a reader of [start, end) at `timestamp` must heed, oldest first."""
+        """Return the pending commits that affect a reader of [start, end) at `timestamp`, oldest first."""
         found = [
             commit for commit in self.commits.values() if commit.hides_from(timestamp) and commit.touches(start, end)
         ]

@@ -1,8 +1,10 @@
-"""The holders and waiters of one lock: a row, a table or an advisory lock. Sets of modes are bits of a number.
+"""Tracks the holders and waiters of one lock on a row or a table, or one advisory lock. Mode sets are bitmasks.
 
-Holders and waiters are indexed by mode, so no decision looks at more than the first few of each mode.
-A request joins the queue at its end. That of a holder goes before the first waiter that waits for this holder.
+Holders and waiters are indexed by mode, so no decision examines more than the first few of each mode. A new request
+joins the end of the queue, except that a holder's request goes ahead of the first waiter that this holder blocks.
+
 Source: PostgreSQL 15, ProcSleep in src/backend/storage/lmgr/proc.c.
+
 PURE.
 """
 
@@ -14,7 +16,7 @@ from operator import attrgetter
 from typing import Final
 
 _END: Final = 1 << 61
-"""The last number of each position. Whoever goes right before that position has a smaller number in its place."""
+"""The last element of every position. A request inserted just before another replaces it with a smaller number."""
 _POSITION: Final = attrgetter("position")
 
 
@@ -26,39 +28,39 @@ class Request[Owner]:
         self.owner = owner
         self.mode = mode
         self.on_turn = on_turn
-        """The lock's table calls this when nobody is in the way any more."""
+        """Called by the lock table when the request is no longer blocked."""
         self.on_change: Callable[[], None] | None = None
-        """Called when a cycle may lead through this request although no wait has begun."""
+        """Called when this request may have become part of a cycle even though no new wait has started."""
         self.is_queued = False
         self.position: list[int] = []
         self.arrival = 0
         self.passes = 0
-        """How many requests have passed it since it waits only for later holders."""
+        """How many requests have bypassed this one since the holders that originally blocked it left."""
 
 
 class LockQueue[Owner]:
-    """One lock. `conflicts` has the conflicting modes of each mode."""
+    """One lock. `conflicts` has, for each mode, the bitmask of the modes that conflict with it."""
 
     def __init__(self, conflicts: list[int]) -> None:
         self.holders: dict[Owner, int] = {}
         self.granted = 0
-        """The modes that anybody holds."""
+        """The modes that are held by at least one owner."""
         self.wanted = 0
-        """The modes that anybody waits for."""
+        """The modes that at least one request is waiting for."""
         self.number = 0
-        """The number of its first wait, which names it in the search for deadlocks."""
+        """The number of the lock's first wait, which identifies the lock during deadlock detection."""
         self._conflicts = conflicts
         self._arrivals = 0
         self._holding: dict[int, dict[Owner, int]] = {}
-        """The holders of each mode, oldest first, each with the number of arrivals before its grant."""
+        """The holders of each mode, oldest first, each with the value of `_arrivals` when it was granted."""
         self._waiting: dict[int, list[Request[Owner]]] = {}
-        """The waiters for each mode, in their order."""
+        """The waiters for each mode, in queue order."""
         self._requests: dict[Owner, Request[Owner]] = {}
 
     # ---- holders ---------------------------------------------------------------------------------
 
     def hold(self, owner: Owner, modes: int) -> None:
-        """Let the owner hold exactly these modes, whoever else holds the lock."""
+        """Set the modes that the owner holds, without checking for conflicts."""
         changed, mode = self.holders.get(owner, 0) ^ modes, 0
         if modes:
             self.holders[owner] = modes
@@ -94,9 +96,10 @@ class LockQueue[Owner]:
         return False
 
     def holders_against(self, owner: Owner, mode: int) -> Iterator[Owner]:
-        """Yield the other owners that hold a conflicting mode, some of them twice.
+        """Yield the other owners that hold a conflicting mode, possibly with duplicates.
 
-        Those at the front of the queue come first, so that a short search finds a deadlock between two upgrades.
+        Holders that also wait at the front of the queue come first, so that a bounded search finds a deadlock between
+        two upgrades.
         """
         for waiting in self._waiting.values():
             for request in waiting[:2]:
@@ -109,7 +112,7 @@ class LockQueue[Owner]:
                         yield holder
 
     def waits_for_earlier_holder(self, request: Request[Owner]) -> bool:
-        """Whether a holder that was in the request's way at its arrival still is."""
+        """Whether a holder that blocked the request when it arrived still blocks it."""
         for held, holding in self._holding.items():
             if self._conflicts[request.mode] >> held & 1:
                 for holder, arrivals in holding.items():
@@ -122,7 +125,7 @@ class LockQueue[Owner]:
     # ---- waiters ---------------------------------------------------------------------------------
 
     def add(self, request: Request[Owner], before: Request[Owner] | None) -> None:
-        """Queue a request right before another one, or at the end."""
+        """Queue a request immediately ahead of `before`, or at the end if that is None."""
         self._arrivals += 1
         arrival = request.arrival = self._arrivals
         if before is None:
@@ -137,7 +140,7 @@ class LockQueue[Owner]:
         self.wanted |= 1 << request.mode
 
     def remove(self, request: Request[Owner]) -> None:
-        """Take a queued request out."""
+        """Remove a queued request."""
         waiting = self._waiting[request.mode]
         del waiting[bisect_left(waiting, request.position, key=_POSITION)]
         request.is_queued = False
@@ -156,7 +159,7 @@ class LockQueue[Owner]:
         return first
 
     def after(self, request: Request[Owner]) -> Request[Owner] | None:
-        """The waiter right behind a queued request."""
+        """Return the waiter immediately behind a queued request."""
         found: Request[Owner] | None = None
         for mode, waiting in self._waiting.items():
             index = bisect_left(waiting, request.position, key=_POSITION) + (1 if mode == request.mode else 0)
@@ -165,7 +168,7 @@ class LockQueue[Owner]:
         return found
 
     def first_waiting_for(self, owner: Owner) -> Request[Owner] | None:
-        """The first waiter that conflicts with what the owner holds. The owner's request belongs before it."""
+        """Return the first waiter that the owner's locks block. The owner's own request belongs ahead of it."""
         modes = 0
         for mode in self._waiting:
             if self.holds_against(owner, mode):
@@ -173,12 +176,12 @@ class LockQueue[Owner]:
         return self.first(modes)
 
     def first_in_way(self, owner: Owner, mode: int) -> Request[Owner] | None:
-        """The first conflicting waiter that a new request would stand behind."""
+        """Return the first conflicting waiter that would be ahead of a new request."""
         first = self.first(self._conflicts[mode])
         return first if first is not None and is_before(first, self.first_waiting_for(owner)) else None
 
     def waiters_against(self, request: Request[Owner], *, every: bool) -> list[Owner]:
-        """The conflicting waiters before a request: `every` one, or the first of each mode."""
+        """Return the conflicting waiters ahead of a request: all if `every`, otherwise the first of each mode."""
         found: list[Owner] = []
         for mode, waiting in self._waiting.items():
             if self._conflicts[request.mode] >> mode & 1:
@@ -186,21 +189,21 @@ class LockQueue[Owner]:
         return found
 
     def blockers(self, request: Request[Owner]) -> list[Owner]:
-        """All that a request waits for: conflicting holders, and conflicting waiters before it."""
+        """Return everything that blocks a request: conflicting holders, and conflicting waiters ahead of it."""
         if not request.is_queued:
             return []
         holders = list(self.holders_against(request.owner, request.mode))
         return list(dict.fromkeys(holders + self.waiters_against(request, every=True)))
 
     def is_free(self, request: Request[Owner]) -> bool:
-        """Whether no holder and no waiter is in the way of a queued request."""
+        """Whether no holder or waiter blocks a queued request."""
         if self.is_held_against(request.owner, request.mode):
             return False
         first = self.first(self._conflicts[request.mode])
         return first is None or not is_before(first, request)
 
     def free(self) -> list[Request[Owner]]:
-        """The requests whose turn has come, in their order. They do not conflict with each other."""
+        """Return the requests that can be granted now, in queue order. They do not conflict with each other."""
         found: list[Request[Owner]] = []
         for mode, waiting in self._waiting.items():
             if self.granted & self._conflicts[mode]:
@@ -216,7 +219,7 @@ class LockQueue[Owner]:
         return found
 
     def _sole_upgrade(self, mode: int) -> Request[Owner] | None:
-        """The request for a mode, if there is one, of the only holder that conflicts with that mode."""
+        """If a single holder conflicts with `mode` and is itself waiting for `mode`, return its request."""
         for held, holding in self._holding.items():
             if self._conflicts[mode] >> held & 1 and len(holding) == 1:
                 request = self._requests.get(next(iter(holding)))
@@ -225,9 +228,10 @@ class LockQueue[Owner]:
         return None
 
     def report_change(self) -> None:
-        """Call this after a holder or a waiter has left, and the free requests are granted.
+        """Trigger deadlock checks. Call this after a holder or waiter has left and the unblocked requests are granted.
 
-        A waiter that no holder blocks has edges to the first waiters of other modes. Those edges may be new.
+        A waiter that no holder blocks has waits-for edges to the first waiters of other modes, and those edges may be
+        new.
         """
         for mode in self._waiting:
             if not self.granted & self._conflicts[mode] or self._sole_upgrade(mode) is not None:
@@ -240,10 +244,10 @@ class LockQueue[Owner]:
                 on_change()
 
     def requests(self) -> list[Request[Owner]]:
-        """All waiters, in their order."""
+        """Return all waiters in queue order."""
         return sorted([request for waiting in self._waiting.values() for request in waiting], key=_POSITION)
 
 
 def is_before[Owner](request: Request[Owner], other: Request[Owner] | None) -> bool:
-    """Whether a request stands before another one. None is the end of the queue."""
+    """Whether `request` is ahead of `other` in the queue. None means the end of the queue."""
     return other is None or request.position < other.position

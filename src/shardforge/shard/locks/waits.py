@@ -1,8 +1,8 @@
-"""Everyone who waits for a lock on one node: for a row, a table or an advisory lock, from any process.
+"""Tracks all lock waits on one node, for rows, tables and advisory locks, on behalf of any process.
 
-A short search breaks a cycle among these waits at the moment it closes. `txn.deadlock` finds those that span nodes, or
-that lie beyond its reach. Advisory locks outlive transactions, so sessions hold them. In the graph a session is its
-negated process id, and it waits for its transaction.
+A bounded local search breaks a cycle among these waits as soon as it forms. `txn.deadlock` finds the cycles that span
+nodes or exceed that bound. Advisory locks outlive transactions, so they are held by sessions. In the waits-for graph, a
+session is identified by its negated process id, and has an edge to its transaction.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from shardforge.shard.locks.queue import Request
 
 REACH_WAITS: Final = 16
 REACH_HOLDERS: Final = 8
-"""The short search follows at most `REACH_WAITS` waits, and this many holders from each."""
+"""The local search follows at most `REACH_WAITS` waits, and this many holders for each."""
 
 
 class Wait:
@@ -39,9 +39,9 @@ class Wait:
         overtake: Callable[[], None],
         name_of: Callable[[Any], TxnId] = TxnId,
     ) -> None:
-        """`kind` is PostgreSQL's name of the wait event. `overtake` moves the request to the head of its queue.
+        """`kind` is PostgreSQL's name for the wait event. `overtake` moves the request to the head of its queue.
 
-        `name_of` gives the transaction or session of a lock's owner, or 0 if it has none.
+        `name_of` maps a lock's owner to its transaction or session, or to 0 if it has none.
         """
         self.txn = txn
         self.began_us = began_us
@@ -54,28 +54,29 @@ class Wait:
         self._name_of = name_of
 
     def blockers(self) -> list[TxnId]:
-        """All conflicting holders, and all conflicting waiters before it."""
+        """Return all conflicting holders, and all conflicting waiters ahead of this one."""
         return list(filter(None, map(self._name_of, self.request.queue.blockers(self.request))))
 
     def may_overtake(self) -> bool:
-        """Whether it is queued, and no holder is in its way."""
+        """Whether the request is queued and no holder blocks it."""
         request = self.request
         return request.is_queued and not request.queue.is_held_against(request.owner, request.mode)
 
     def edge(self, holders_max: int | None = None) -> Edge:
-        """The wait as a search for deadlocks sees it now."""
+        """Return the wait's current edges in the waits-for graph."""
         request, overtakes = self.request, self.may_overtake()
         blockers: list[TxnId] = []
         if overtakes:
             waiters = map(self._name_of, request.queue.waiters_against(request, every=False))
-            blockers += [waiter for waiter in waiters if waiter != self.txn]  # all without a transaction are 0
+            # All owners without a transaction map to 0.
+            blockers += [waiter for waiter in waiters if waiter != self.txn]
         elif request.is_queued:
             holders = islice(request.queue.holders_against(request.owner, request.mode), holders_max)
             blockers += filter(None, map(self._name_of, holders))
         return Edge(self.txn, blockers, self.number, self.began_us, overtakes)
 
     def group(self) -> int:
-        """A number that it shares with the node's waits for the same holders, or 0."""
+        """Return an id shared by this node's waits that are blocked by the same holders, or 0."""
         request, queue = self.request, self.request.queue
         if not request.is_queued or self.may_overtake() or queue.holds_against(request.owner, request.mode):
             return 0
@@ -88,29 +89,29 @@ class LockWaits:
     def __init__(self) -> None:
         self._waits: dict[TxnId, list[Wait]] = {}
         self.numbered: dict[int, Wait] = {}
-        """All waits by their numbers, oldest first."""
+        """All waits by number, oldest first."""
         self.unsearched: dict[int, Wait] = {}
-        """The waits that may have closed a cycle since `txn.deadlock` has last taken them from here."""
+        """The waits that may have formed a cycle since `txn.deadlock` last drained this collection."""
         self._suspects: dict[int, Wait] = {}
-        """The waits from which the short search has yet to start. The end of one deadlock may close another."""
+        """The waits from which the local search still has to start. Breaking one deadlock may form another."""
         self._is_searching = False
         self._last_number = 0
         self.begun = asyncio.Event()
         """Set whenever a wait begins."""
         self.deadlocks = 0
         self.away: dict[TxnId, int] = {}
-        """The transactions of this process that may wait for a table or an advisory lock in other processes."""
+        """This process's transactions that may be waiting for a table or an advisory lock in other processes."""
         self.transaction_of: Callable[[int], TxnId | None] = lambda process_id: None
-        """Gives the open transaction of a session of this process."""
+        """Returns the open transaction of a session in this process."""
 
     def __len__(self) -> int:
-        """How many transactions wait."""
+        """Return the number of waiting transactions."""
         return len(self._waits)
 
     async def wait(
         self, table: LockTable, key: bytes, txn: TxnId, strength: LockStrength, timeout_ms: int, began_us: int = 0
     ) -> None:
-        """Return once a row's lock is held; a cancellation withdraws the request. Raises: 40P01, 55P03."""
+        """Wait until a row lock is granted. Cancellation withdraws the request. Raises: 40P01, 55P03."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         withdraw = self.enqueue(table, key, txn, strength, txn, began_us, partial(_settle, future))
@@ -132,9 +133,10 @@ class LockWaits:
         began_us: int,
         done: Callable[[DatabaseError | None], None],
     ) -> Callable[[], None]:
-        """Queue a request that the table has refused, and return the function that withdraws it.
+        """Queue a request that the table could not grant, and return a function that withdraws it.
 
-        `holder` is the transaction or its session. `done` gets None when the lock is granted, or else the error.
+        `holder` is the transaction or its session. `done` is called with None when the lock is granted, or with the
+        error.
         """
 
         def withdraw() -> None:
@@ -153,15 +155,15 @@ class LockWaits:
         return withdraw
 
     def lose(self, table: LockTable, error: DatabaseError) -> None:
-        """Fail all waits in a lock table that is being given up."""
+        """Fail all waits in a lock table that is being discarded."""
         lost = [wait for wait in self.numbered.values() if wait.table is table]
-        for wait in lost:  # an ended wait stays in the table's queue, so that nobody behind it is granted the lock
+        for wait in lost:  # an ended wait stays in its queue, so that no waiter behind it is granted the lock
             self.end(wait)
         for wait in lost:
             wait.fail(error)
 
     def begin(self, wait: Wait) -> None:
-        """Enter a wait, and break the deadlocks that it closes on this node. It may be their victim."""
+        """Register a wait, and break any local deadlocks that it forms. The new wait may be the victim."""
         self._last_number += 1
         wait.number = self._last_number
         self.numbered[wait.number] = wait
@@ -185,7 +187,7 @@ class LockWaits:
             self._is_searching = False
 
     def _leads_on(self, wait: Wait) -> bool:
-        """False in the usual case, which needs no search: the only holder is in the way, and waits for nothing here."""
+        """Whether a search is needed. It is not in the common case of one blocking holder that is not waiting here."""
         request = wait.request
         if wait.table is None or len(request.queue.holders) != 1 or wait.may_overtake():
             return True
@@ -204,7 +206,7 @@ class LockWaits:
         return next(find_cycles([start], edges_of), [])
 
     def end(self, wait: Wait) -> bool:
-        """Remove a wait. Return False if it was removed before."""
+        """Remove a wait. Return False if it was already removed."""
         if self.numbered.pop(wait.number, None) is None:
             return False
         self.unsearched.pop(wait.number, None)
@@ -216,7 +218,7 @@ class LockWaits:
         return True
 
     def resolve(self, victim: Edge, cycle: list[TxnId]) -> None:
-        """End a deadlock at one of its waits, unless that wait is over."""
+        """Break a deadlock at the victim's wait, unless that wait has already ended."""
         wait = self.numbered.get(victim.number)
         if wait is None or wait.txn != victim.waiter:
             return
@@ -233,13 +235,13 @@ class LockWaits:
         return self._waits.get(txn, ())
 
     def session_edges(self, waiter: TxnId) -> list[Edge]:
-        """The edge to its transaction, if the waiter is a session of this process and has one."""
+        """Return the edge from a local session to its open transaction, if the waiter is such a session."""
         txn = self.transaction_of(-waiter) if waiter < 0 else None
         return [] if txn is None else [Edge(waiter, [txn], 0, 0, False)]
 
     @contextmanager
     def elsewhere(self, txn: TxnId) -> Iterator[None]:
-        """Within this block, a search for deadlocks looks for the transaction's waits in every process."""
+        """Within this context, deadlock detection looks for the transaction's waits in every process."""
         self.away[txn] = self.away.get(txn, 0) + 1
         try:
             yield
@@ -259,7 +261,7 @@ def _settle(future: asyncio.Future[None], error: DatabaseError | None) -> None:
 
 
 def lock_timeout() -> TransactionError:
-    """The error of a wait that has lasted for `lock_timeout`."""
+    """Return the error for a wait that exceeded `lock_timeout`."""
     return TransactionError("canceling statement due to lock timeout", "55P03")
 
 
@@ -278,9 +280,9 @@ def _deadlock(cycle: list[TxnId], victim: TxnId) -> TransactionError:
 
 
 def cycle_of(error: DatabaseError) -> list[TxnId]:
-    """The transactions of the deadlock that an error reports, the victim first; none for any other error.
+    """Return the transactions in the deadlock that an error reports, victim first, or [] for any other error.
 
-    The error may have come from another process, and then only its text tells them.
+    They are parsed from the error's text, because the error may have come from another process.
     """
     if error.sqlstate != "40P01" or not isinstance(error, TransactionError):
         return []

@@ -1,5 +1,5 @@
-"""This package connects the Raft core (`raft/`) with a shard's stored log.
+"""Connects the Raft core (`raft/`) to a shard's stored log.
 
-log         the interface of a shard's log, and a log in memory
-consensus   makes a Raft node from what a log and an engine hold
+log         the interface of a shard's log, and an in-memory implementation
+consensus   creates a Raft node from the contents of a log and an engine
 """

@@ -1,7 +1,8 @@
-"""Makes a replica's Raft node from its stored log and state.
+"""Creates a replica's Raft node from its stored log and state.
 
-`LogReader` is the core's view of the log (`raft.log_storage`). An entry's kind is the first byte of its data in the
-log. Entries that are written and not yet applied are kept in memory, so a replica that keeps up never reads its log.
+`LogReader` is the core's view of the log (`raft.log_storage`). In the log, an entry's kind is stored as the first byte
+of its data. Entries that are written but not yet applied are cached in memory, so a replica that keeps up never reads
+its log.
 
 PURE, apart from reading the log.
 """
@@ -29,14 +30,14 @@ _encoder = msgspec.msgpack.Encoder()
 _conf_decoder = msgspec.msgpack.Decoder(ConfState)
 
 FIRST = 1
-"""The log of a new group begins after this index.
+"""The log of a new group starts after this index.
 
-So a replica that joins later can never catch up from the log alone. It gets a snapshot, which has the membership.
+So a replica that joins later can never catch up from the log alone. It gets a snapshot, which includes the membership.
 """
 
 
 def encode_membership(members: ConfState) -> bytes:
-    """A membership as the engine keeps it."""
+    """Serialize a membership for storage in the engine."""
     return _encoder.encode(members)
 
 
@@ -49,8 +50,8 @@ def membership_of(reader: Reader) -> ConfState:
 def found(engine: Engine, log: ShardLog, voters: Sequence[NodeId]) -> Applied:
     """Return the applied state from which a replica continues.
 
-    If the engine is empty and there are `voters`, they found the group: the state is written, and begins at `FIRST`.
-    Raises DamageError if the engine and the log do not fit each other.
+    If the engine is empty and `voters` is given, bootstrap a new group: write its initial state, at index `FIRST`.
+    Raises DamageError if the engine and the log are inconsistent.
     """
     state = applied_of(engine)
     if not state.index and voters and log.base_index in (0, FIRST):
@@ -77,22 +78,23 @@ _KIND = {kind: bytes((kind,)) for kind in EntryKind}
 
 
 PROMISES_A_TIMEOUT = 3
-"""The ratio of the election timeout to the duration of a promise, on which the lease depends.
+"""The ratio of the election timeout to the duration of a follower's promise not to vote, on which leases depend.
 
-The followers of a process that has ended elect as soon as their promises end. A silent leader gets longer, because its
-event loop may be busy with one long step, and a needless election would disturb every session.
+When a leader's process has exited, its followers start an election as soon as their promises expire. A leader that is
+merely silent gets the full timeout, because its event loop may be busy with one long step, and a needless election
+would disrupt every session.
 """
 IDLE_HEARTBEATS_MIN = 6
-"""An idle node leaves heartbeats out only if the election timeout lasts this many."""
+"""An idle node skips heartbeats only if the election timeout is at least this many heartbeat intervals."""
 LARGE_BYTES = 1 << 20
 TOLD_EVERY_US = 50_000
-"""How late other members hear that an entry is committed, unless somebody is about to read it there."""
+"""The maximum delay before followers learn of a new commit index, unless a reader needs it sooner."""
 INFLIGHT_BYTES_MAX = 4 << 20
-"""The limit for entries on their way to one follower. Heartbeats share the connection, and must not wait long."""
+"""The limit on entries in flight to one follower. Heartbeats share the connection, and must not be delayed much."""
 
 
 class Timing(NamedTuple):
-    """The length of a tick, and the number of ticks until an election and between heartbeats."""
+    """The tick duration, and the election timeout and heartbeat interval in ticks."""
 
     tick_ms: int
     election_ticks: int
@@ -105,56 +107,56 @@ class Timing(NamedTuple):
 
     @property
     def promise_us(self) -> int:
-        """For how long a follower refuses votes after it has heard its leader: two heartbeats at least."""
+        """How long a follower refuses to vote after hearing from its leader. It is at least two heartbeat intervals."""
         ticks = max(self.election_ticks // PROMISES_A_TIMEOUT, 2 * self.heartbeat_ticks)
         return min(1000 * self.tick_ms * ticks, COUNTED_US_MAX)
 
     @property
     def may_skip_heartbeats(self) -> bool:
-        """Whether followers are patient enough for the rarer heartbeats of an idle node."""
+        """Whether the election timeout is long enough for the less frequent heartbeats of an idle node."""
         return self.election_ticks >= IDLE_HEARTBEATS_MIN * self.heartbeat_ticks
 
     def longer_us(self, round_trip_ms: float) -> int:
-        """By how much a promise has to be longer, so that a lease lasts from one answer to the next."""
+        """Return how much a promise must be extended so that a lease lasts from one heartbeat response to the next."""
         needed_us = round(1000 * (2 * round_trip_ms + self.tick_ms * self.heartbeat_ticks))
         return min(max(0, needed_us - self.promise_us), LONGER_US_MAX)
 
     def round_trip_ticks(self, round_trip_ms: float) -> int:
-        """The ticks that campaigns allow for a round trip. The usual pauses are enough for two."""
+        """Return the extra ticks that elections allow for a round trip. The normal timeouts already cover two ticks."""
         ticks = int(min(round_trip_ms, LONGER_US_MAX / 1000) // self.tick_ms)
         return ticks if ticks > 1 else 0
 
     @classmethod
     def of(cls, election_ms: int, heartbeat_ms: int) -> Timing:
-        """Make the timing for the given settings. A tick is half a heartbeat, so that a late one costs little."""
+        """Derive the timing from the settings. A tick is half a heartbeat interval, so a late tick costs little."""
         tick = max(1, heartbeat_ms // 2)
         heartbeat = max(1, round(heartbeat_ms / tick))
         return cls(tick, max(2 * heartbeat, -(-election_ms // tick)), heartbeat)
 
 
 class LogReader:
-    """`raft.LogStorage` over a shard's log, with the entries still to be applied in memory."""
+    """Implements `raft.LogStorage` over a shard's log, and caches the entries that are not yet applied."""
 
     def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes | None]) -> None:
-        """`pin` keeps the engine's state for a follower and returns its name, or None while an entry is written."""
+        """`pin` pins the engine's state for a follower and returns its id, or None while an entry is being written."""
         self._log = log
         self._state = state
         self._pin = pin
         self._recent: dict[int, Entry] = {}
         self._unreadable = 0
-        """The index of an applied entry that cannot be read. A member that needs it is sent a snapshot instead."""
+        """The index of an applied entry that is unreadable. A member that needs it is sent a snapshot instead."""
         self.members = members
         """The membership at the last applied entry."""
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Hand entries to the log, whose next sync writes them. Return their size."""
+        """Append entries to the log, whose next sync writes them. Return their size."""
         recent = self._recent
         size = 0
         written: list[tuple[int, int, bytes]] = []
         for entry in entries:
             recent[entry.index] = entry
             size += len(entry.data) + 1
-            if len(entry.data) > LARGE_BYTES:  # a copy of 50 MB takes 40 ms
+            if len(entry.data) > LARGE_BYTES:  # avoid copying it: 50 MB would take 40 ms
                 self._log.append(written)
                 self._log.append_large(entry.index, entry.term, _KIND[entry.kind], entry.data)
                 written = []
@@ -164,44 +166,44 @@ class LogReader:
         return size
 
     def applied(self, state: Applied, first: int = 0) -> None:
-        """Drop the applied entry from memory, and with `first` also the earlier ones from that index on."""
+        """Evict the applied entry from the cache, and if `first` is given, all entries from that index on."""
         self._state = state
         for index in range(first or state.index, state.index + 1):
             self._recent.pop(index, None)
 
     def restored(self, snapshot: Snapshot) -> None:
-        """Note that a snapshot has replaced the log and the state."""
+        """Record that a snapshot has replaced the log and the state."""
         self._state = Applied(snapshot.index, snapshot.term)
         self.members = snapshot.conf_state
         self._recent.clear()
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The voter's stored state, and the members of its group."""
+        """Return the persisted Raft state and the group's membership."""
         hard = self._log.hard_state
-        # What is applied was committed, also where the commit index was not written down in time.
+        # Applied entries are committed, even if the stored commit index lags behind them.
         state = self._state
-        # The commit index is written before the entries, so a power cut may have lost entries that it covers.
+        # The commit index is written before the entries, so a power failure may have lost entries that it covers.
         commit = min(max(hard.commit, state.index), self._log.last_index)
         known = HardState(max(hard.term, state.term), hard.vote, commit)
         return known, self.members
 
     def first_index(self) -> int:
-        """The oldest entry kept."""
+        """Return the index of the oldest retained entry."""
         return self._log.base_index + 1
 
     def last_index(self) -> int:
-        """The newest entry."""
+        """Return the index of the newest entry."""
         return self._log.last_index
 
     def term(self, index: int) -> int | None:
-        """The term of an entry or of the base."""
+        """Return the term of an entry, or of the base (the entry just before the oldest retained one)."""
         entry = self._recent.get(index)
         if entry is None:
             return None if index == self._unreadable - 1 else self._log.term(index)
         return entry.term
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """The entries with low <= index < high, at least one, then up to `bytes_max` of data."""
+        """Return the entries with low <= index < high, limited to `bytes_max` of data but at least one."""
         recent = self._recent
         if all(index in recent for index in range(low, high)):
             return _within([recent[index] for index in range(low, high)], bytes_max)
@@ -209,13 +211,13 @@ class LogReader:
             found = self._log.read(low, high, bytes_max=bytes_max)
         except DamageError:
             if low > self._state.index:
-                raise  # it is still to be applied here
+                raise  # this replica still has to apply the entry
             self._unreadable = low
             return []
         return [Entry(index, term, data[1:], EntryKind(data[0])) for index, term, data in found]
 
     def snapshot(self) -> Snapshot | None:
-        """Pin the applied state for a follower that lags behind. After None, the core asks again later."""
+        """Pin the applied state for a lagging follower. If this returns None, the core retries later."""
         state = self._state
         pinned = self._pin()
         return None if pinned is None else Snapshot(state.index, state.term, self.members, pinned)
@@ -241,7 +243,7 @@ def make_node(
     *,
     is_new: bool,
 ) -> RawNode:
-    """Make the Raft node that continues from what `reader` holds. If it `is_new`, it has no earlier promise to keep."""
+    """Create the Raft node from the state in `reader`. If `is_new`, it has no earlier promise not to vote."""
     return RawNode(
         Config(
             node_id=node,

@@ -1,7 +1,7 @@
-"""A shard's Raft log as its replica uses it: the port, and the log in memory.
+"""Defines the interface of a shard's Raft log, and an in-memory implementation.
 
-`storage.wal.RaftLog` is the log on disk. `MemoryLog` serves `storage.engine = "memory"` and the tests: it
-can lose what was not synced, as a disk does.
+`storage.wal.RaftLog` is the on-disk implementation. `MemoryLog` is used for `storage.engine = "memory"` and in tests.
+Like a disk, it can lose writes that were not synced.
 """
 
 from __future__ import annotations
@@ -18,78 +18,81 @@ Entry = tuple[int, int, bytes]
 
 
 class ShardLog(Protocol):
-    """A shard's log. Changes stay in memory until `try_write` or `sync`, and may go on while a thread syncs."""
+    """A shard's log. Changes are buffered until `try_write` or `sync`, and may continue while a thread syncs."""
 
     damage: DamageError | None
-    """The first damage that a reader met."""
+    """The first corruption that a read encountered."""
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit index last set."""
+        """The most recently set term, vote and commit index."""
         ...
 
     @property
     def base_index(self) -> int:
-        """The index before the oldest entry kept."""
+        """The index just before the oldest retained entry."""
         ...
 
     @property
     def last_index(self) -> int:
-        """The newest entry's index; the base's if there is none."""
+        """The index of the newest entry, or `base_index` if the log is empty."""
         ...
 
     @property
     def size(self) -> int:
-        """Bytes held."""
+        """The size of the log in bytes."""
         ...
 
     @property
     def room(self) -> int:
-        """Bytes that can be appended however full the disk is."""
+        """The preallocated bytes, which can be appended even if the disk is full."""
         ...
 
     def take_room(self, size: int) -> None:
-        """Allocate `size` bytes of `room`. This blocks, and must not run beside a sync. Raises NoSpaceError."""
+        """Preallocate `size` bytes of `room`.
+
+        Blocks, and must not run concurrently with a sync. Raises NoSpaceError.
+        """
         ...
 
     def term(self, index: int) -> int | None:
-        """The term of an entry or of the base."""
+        """Return the term of an entry, or of the entry at `base_index`."""
         ...
 
     def read(self, low: int, high: int, *, bytes_max: int = 1 << 62) -> list[Entry]:
-        """The entries with low <= index < high, at least one, then up to `bytes_max` bytes."""
+        """Return the entries with low <= index < high, limited to `bytes_max` bytes but at least one."""
         ...
 
     def append(self, entries: Iterable[Entry]) -> None:
-        """Add entries; one whose index is taken replaces everything from there on."""
+        """Append entries. An entry whose index already exists replaces that entry and all later ones."""
         ...
 
     def append_large(self, index: int, term: int, head: bytes, data: bytes) -> None:
-        """Add an entry whose data is `head` and `data`, without a copy of it."""
+        """Append an entry whose data is `head` followed by `data`, without copying `data`."""
         ...
 
     def reset(self, index: int, term: int) -> None:
-        """A state up to this entry is in place: drop the entries that it covers or contradicts."""
+        """Drop the entries that are covered by, or conflict with, a snapshot installed at this index and term."""
         ...
 
     def set_hard_state(self, term: int, vote: int, commit: int) -> None:
-        """Remember what the voter must not forget."""
+        """Set the Raft state that must be persisted."""
         ...
 
     def try_write(self) -> int | None:
-        """Write the changes if that is quick, and return the file to sync. After None, `sync` has to write them."""
+        """Write the changes if that is fast, and return the file descriptor to sync. After None, call `sync`."""
         ...
 
     def synced(self, error: OSError | None) -> None:
-        """Take the result of that file's sync. Raises StorageError."""
+        """Report the result of syncing the file that `try_write` returned. Raises StorageError."""
         ...
 
     def sync(self) -> int:
-        """Make every change so far durable. Blocks. One write at a time, and none beside `truncate_prefix`."""
+        """Make all changes durable. Blocks, and must not run concurrently with another write or `truncate_prefix`."""
         ...
 
     def begin_segment(self) -> None:
-        """Make everything durable, and write what comes next to another file."""
+        """Make everything durable, and start a new segment file."""
         ...
 
     def truncate_prefix(self, index: int) -> None:
@@ -97,33 +100,33 @@ class ShardLog(Protocol):
         ...
 
     def checks(self) -> Iterator[Check]:
-        """Checks that together read all files."""
+        """Return integrity checks that together read all files."""
         ...
 
     def close(self) -> None:
-        """Release what is open."""
+        """Close the log's files."""
         ...
 
 
 class MemoryLog:
-    """A log in memory. `crash` gives what a restart would find."""
+    """An in-memory log. `crash` returns the state that a restart would find."""
 
     def __init__(self) -> None:
         self._entries: list[Entry] = []
         self._base = (0, 0)
         self._hard = HardState(0, 0, 0)
         self.damage: DamageError | None = None
-        """Set by tests: a log that cannot be read any more."""
+        """Set by tests to simulate an unreadable log."""
         self._synced = (self._hard, list[Entry](), self._base)
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit index last set."""
+        """The most recently set term, vote and commit index."""
         return self._hard
 
     @property
     def base_index(self) -> int:
-        """The index before the oldest entry kept."""
+        """The index just before the oldest retained entry."""
         return self._base[0]
 
     @property
@@ -133,26 +136,26 @@ class MemoryLog:
 
     @property
     def size(self) -> int:
-        """Bytes of all entries."""
+        """The total size of the entries in bytes."""
         return sum(len(data) for _, _, data in self._entries)
 
     @property
     def room(self) -> int:
-        """Memory does not fill up."""
+        """Effectively unlimited."""
         return 1 << 62
 
     def take_room(self, size: int) -> None:
-        """Succeed: memory always has room."""
+        """Do nothing: an in-memory log needs no preallocation."""
 
     def term(self, index: int) -> int | None:
-        """The term of an entry or of the base."""
+        """Return the term of an entry, or of the entry at `base_index`."""
         base, term = self._base
         if index == base:
             return term
         return self._entries[index - base - 1][1] if base < index <= self.last_index else None
 
     def read(self, low: int, high: int, *, bytes_max: int = 1 << 62) -> list[Entry]:
-        """The entries with low <= index < high, at least one, then up to `bytes_max` bytes."""
+        """Return the entries with low <= index < high, limited to `bytes_max` bytes but at least one."""
         if self.damage is not None:
             raise self.damage
         base = self._base[0] + 1
@@ -166,17 +169,17 @@ class MemoryLog:
         return found
 
     def append(self, entries: Iterable[Entry]) -> None:
-        """Add entries; one whose index is taken replaces everything from there on."""
+        """Append entries. An entry whose index already exists replaces that entry and all later ones."""
         for entry in entries:
             del self._entries[entry[0] - self._base[0] - 1 :]
             self._entries.append(entry)
 
     def append_large(self, index: int, term: int, head: bytes, data: bytes) -> None:
-        """Add one entry."""
+        """Append one entry."""
         self.append([(index, term, head + data)])
 
     def reset(self, index: int, term: int) -> None:
-        """A state up to this entry is in place: drop the entries that it covers or contradicts."""
+        """Drop the entries that are covered by, or conflict with, a snapshot installed at this index and term."""
         if self.term(index) == term:
             self.truncate_prefix(index)
         else:
@@ -184,24 +187,24 @@ class MemoryLog:
             self._base = (index, term)
 
     def set_hard_state(self, term: int, vote: int, commit: int) -> None:
-        """Remember what the voter must not forget."""
+        """Set the Raft state that must be persisted."""
         self._hard = HardState(term, vote, commit)
 
     def try_write(self) -> int | None:
-        """Leave it to `sync`: memory has no file."""
+        """Return None, because there is no file. The caller then uses `sync`."""
         return None
 
     def synced(self, error: OSError | None) -> None:
-        """Do nothing. This is never called, because `try_write` returns no file."""
+        """Never called, because `try_write` returns no file."""
         raise AssertionError("memory has no file to sync")
 
     def sync(self) -> int:
-        """Make everything so far survive a crash."""
+        """Make all changes so far survive `crash`."""
         self._synced = (self._hard, list(self._entries), self._base)
         return self.last_index
 
     def begin_segment(self) -> None:
-        """Only sync: memory has no segment files."""
+        """Just sync, because there are no segment files."""
         self.sync()
 
     def truncate_prefix(self, index: int) -> None:
@@ -212,11 +215,11 @@ class MemoryLog:
             self._base = (index, term)
 
     def checks(self) -> Iterator[Check]:
-        """No checks: memory has no files."""
+        """Return no checks, because there are no files."""
         return iter(())
 
     def crash(self) -> MemoryLog:
-        """The log that a restart would find."""
+        """Return the log that a restart would find."""
         log = MemoryLog()
         log._hard, entries, log._base = self._synced
         log._entries = list(entries)
@@ -224,4 +227,4 @@ class MemoryLog:
         return log
 
     def close(self) -> None:
-        """Do nothing: memory has nothing to release."""
+        """Do nothing."""

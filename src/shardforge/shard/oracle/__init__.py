@@ -1,7 +1,8 @@
-"""The controller gives all timestamps, and keeps the roster of living processes.
+"""Allocates timestamps and maintains the roster of live processes. Both are done by the controller.
 
-`authority` is the controller's side, with the rules of `timestamps`. Every process asks it through `client`.
-`timekeeper` compares the nodes' clocks by the rules of `clocks`, and sets the `cluster_time`.
-Each node's `corrected_clock` shows that time whenever its machine's clock is wrong.
-Invariant: a process that has got a timestamp knows a roster that is no older than that timestamp (rule R8).
+`authority` is the controller's side, and `timestamps` has its allocation logic. Every process calls it through
+`client`. `timekeeper` compares the nodes' clocks using the rules in `clocks`, and sets the `cluster_time`. Each node's
+`corrected_clock` reports that time whenever its machine's clock is wrong.
+
+Invariant: a process that has received a timestamp has a roster that is at least as new as that timestamp (rule R8).
 """

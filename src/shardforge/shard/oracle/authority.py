@@ -1,9 +1,11 @@
-"""The controller's side of timestamps and membership, on the node that leads the meta shard.
+"""Implements the controller's side of timestamp allocation and membership, on the meta shard's leader.
 
-It answers only under the meta shard's lease. It gives no timestamp above the durable window, and prepares the next
-window well before. It gives none before `timekeeper` has set the time, and the segment of that time is durable.
-A process that has not renewed its membership for `DEAD_SECONDS` is taken off the roster.
-Invariant: a process has stopped serving, by its own clock, before it is taken off for its silence.
+The controller responds only while it holds the meta shard's lease. It allocates timestamps only up to a durable upper
+bound (the *window*), and extends that bound well in advance. It allocates none until `timekeeper` has set the cluster
+time and the timeline segment for that time is durable. A process that has not renewed its lease for `DEAD_SECONDS` is
+removed from the roster.
+
+Invariant: an unresponsive process has stopped serving, by its own clock, before it is removed from the roster.
 """
 
 from __future__ import annotations
@@ -34,17 +36,17 @@ from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.storage.damage import DamageError
 
 LEASE_SECONDS: Final = 3.0
-"""A process serves for so long after it has sent a renewal that was answered."""
+"""How long a process may serve after sending a renewal that succeeded."""
 DEAD_SECONDS: Final = 4.0
 TICK_SECONDS: Final = 0.5
 CUT_OFF_SHARE: Final = 0.25
-"""Silence counts so little where a link is at fault, because the controller may turn out to be the one to go."""
+"""The rate at which silence counts if a broken link is the cause, since the controller may be the node to exclude."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class ControllerState:
-    """The controller's memory during one Raft term of the meta shard."""
+    """The controller's in-memory state for one Raft term of the meta shard."""
 
     def __init__(self, host: Host, meta: Replica, clock: Clock, on_jump: Callable[[], None]) -> None:
         self.meta = meta
@@ -56,39 +58,39 @@ class ControllerState:
         self.time = ClusterTime(clock, on_jump)
         self.extending = False
         self.silences: dict[int, float] = {}
-        """For how many seconds each process was listened to in vain."""
+        """For each process, the seconds counted since its last renewal."""
         self.readers: dict[int, Timestamp] = {}
         self.protected: tuple[int, list[ProtectedTimestamp]] = (0, [])
-        """The protected timestamps as of an entry."""
+        """A cache of the protected timestamps, with the applied index at which they were read."""
         self.enrolling = False
-        """Whether a change of the roster is in the log."""
+        """Whether a roster change is in flight."""
 
     @property
     def is_dated(self) -> bool:
-        """Whether the timeline reaches to the last timestamp."""
+        """Whether the durable timeline covers the last timestamp."""
         return self.time.base_us is not None and self.timestamps.unrecorded is None
 
 
 class Authority:
-    """Gives timestamps and keeps the roster. It raises MovedError unless its node leads the meta shard."""
+    """Allocates timestamps and maintains the roster. Calls raise MovedError unless this node leads the meta shard."""
 
     def __init__(self, host: Host, clock: Clock, nodes: Callable[[], Iterable[NodeId]]) -> None:
-        """`nodes` returns those whose addresses this one knows."""
+        """`nodes` returns the nodes whose addresses are known."""
         self.state: ControllerState | None = None
         self.full = ""
         self.lacks_space = False
-        """Which disks are full, and whether one is nearly full. The controller's loop sets both for the horizon."""
+        """Which disks are full, and whether any is nearly full. The controller's loop sets both, for the `Horizon`."""
         self.excluded: Collection[NodeId] = frozenset()
-        """The nodes whose processes may neither join nor renew their leases, because of cut links."""
+        """The nodes whose processes may neither join nor renew their leases, because of broken links."""
         self.cut_off: Collection[NodeId] = frozenset()
-        """The other nodes that run, and do not reach this one."""
+        """The other nodes that are running but cannot reach this one."""
         self.requests = 0
-        """Calls for timestamps, for monitoring."""
+        """The number of timestamp requests, for monitoring."""
         self.on_roster: Callable[[Roster], None] = lambda roster: None
         self.on_timeline: Callable[[Timeline], None] = lambda timeline: None
         self.on_begin: Callable[[ControllerState], None] = lambda state: None
         self.time_wanted = Signal()
-        """Sent when timestamps begin to wait for a comparison of clocks."""
+        """Signalled when timestamp allocation starts waiting for a clock comparison."""
         self._host = host
         self._clock = clock
         self._nodes = nodes
@@ -96,18 +98,18 @@ class Authority:
         self._roster_settled = Signal()
 
     def on_change(self, replica: Replica) -> None:
-        """A replica's role or members have changed."""
+        """Handle a change in a replica's role or members."""
         state = self.state
         if state is not None and replica is state.meta:
             state.lease.drop()
             if replica.led_term != state.term:
-                # Work that still has this state must not speak for a later term.
+                # Tasks that still hold this state must not publish anything during a later term.
                 state.lease.watch(None)
                 state.timestamps.watch(None)
                 self.state = None
 
     def begin(self, meta: Replica) -> None:
-        """This node leads the meta shard. Raises DamageError."""
+        """Become the controller, now that this node leads the meta shard. Raises DamageError."""
         if self.state is None:
             self.state = ControllerState(self._host, meta, self._clock, self.time_wanted.send)
             self.on_begin(self.state)
@@ -116,7 +118,7 @@ class Authority:
             self.time_wanted.send()
 
     def leased_term(self) -> int:
-        """The meta shard's term while this node leads it under its lease; else 0."""
+        """Return the meta shard's term if this node leads it and holds its lease, otherwise 0."""
         state = self.state
         return state.term if state is not None and state.lease.held() else 0
 
@@ -136,7 +138,7 @@ class Authority:
         call: Allocate | Renew | None = None,
         horizon: Horizon | None = None,
     ) -> News:
-        """The answer, with what the caller lacks of the roster and the timeline, as far as its call tells."""
+        """Build a response. If `call` reports the caller's roster and timeline, include only what the caller lacks."""
         roster = state.meta.machine.ledger.roster
         if call is None:
             return News(numbers, state.timestamps.last, roster, horizon, None)
@@ -158,7 +160,7 @@ class Authority:
         self._extended.send()
 
     def present(self) -> Timestamp:
-        """The timestamp of this moment, without giving it; 0 unless this node is the controller and knows the time."""
+        """Return the current timestamp without allocating it, or 0 unless this is the controller and knows the time."""
         state = self.state
         return (
             state.timestamps.position(state.time.steady_us()) if state is not None and state.is_dated else Timestamp(0)
@@ -171,7 +173,8 @@ class Authority:
         for old in before.segments:
             if old >= state.timeline.segments[0]:
                 break
-            state.meta.defer(forgetting(old), lambda _: None)  # the next controller finds one that has stayed
+            # If this is lost, the next controller finds the segment again.
+            state.meta.defer(forgetting(old), lambda _: None)
         self.on_timeline(state.timeline)  # before this process allocates another timestamp
         state.timestamps.record(segment)
         self._extended.send()
@@ -179,7 +182,7 @@ class Authority:
     # ---- timestamps ------------------------------------------------------------------------------
 
     def try_next(self) -> Timestamp | None:
-        """A timestamp above all given before; None if it takes `allocate`."""
+        """Allocate a timestamp without waiting, or return None if the caller must use `allocate`."""
         state = self.state
         if state is None or not state.lease.held():
             return None
@@ -191,16 +194,16 @@ class Authority:
         return state.timestamps.try_next(time_us)
 
     def last(self) -> Timestamp:
-        """The last timestamp that was given. The caller holds the meta shard's lease."""
+        """Return the last allocated timestamp. The caller must hold the meta shard's lease."""
         self.requests += 1
         state = self.state
         if state is None:
             raise MovedError
-        state.lease.held()  # its end is looked up again if need be, for the processes that read it in shared memory
+        state.lease.held()  # refreshes the lease's expiry time for the processes that read it in shared memory
         return state.timestamps.last
 
     def try_several(self, count: int) -> list[Timestamp] | None:
-        """As `try_next`, for so many timestamps. One look at the lease and the clocks serves them all."""
+        """Like `try_next`, for `count` timestamps. The lease and the clocks are checked only once."""
         state = self.state
         found: list[Timestamp] = []
         while len(found) < count:
@@ -211,7 +214,10 @@ class Authority:
         return found
 
     def _prepare(self, state: ControllerState, time_us: int) -> None:
-        """Propose a window. A new segment comes behind it, so that no later controller begins one at the same place."""
+        """Propose a new window, followed by any new segment.
+
+        This order ensures that no later controller starts a segment at the same timestamp.
+        """
         if state.extending:
             return
         state.extending = True
@@ -227,7 +233,7 @@ class Authority:
             self._extended.send()
 
     def allocate(self, call: Allocate) -> News | Coroutine[Any, Any, News]:
-        """Give timestamps in place, or wait for the lease and for a durable window that covers them."""
+        """Allocate timestamps immediately, or wait for the lease and for a durable window that covers them."""
         self.requests += 1
         return self._try_allocate(call) or self._allocate_later(call)
 
@@ -249,8 +255,8 @@ class Authority:
             await self._extended.wait(TICK_SECONDS / 10)
 
     async def reserve(self, call: Reserve) -> News:
-        """Set a future timestamp aside for a load, if the oracle can spare one."""
-        await self._allocate_later(Allocate(0, 1))  # the distance counts from the clock
+        """Reserve a future timestamp for a bulk load, if one is available."""
+        await self._allocate_later(Allocate(0, 1))  # the distance is measured from the current time
         state = await self._leased()
         reserved = state.timestamps.reserve(call.distance_us)
         return self._news(state, [] if reserved is None else [reserved])
@@ -258,7 +264,7 @@ class Authority:
     # ---- membership ------------------------------------------------------------------------------
 
     async def join(self, call: Join) -> News:
-        """Replace a node's incarnation, and answer when the roster is replicated. An excluded node gets none."""
+        """Replace a node's incarnation, and respond once the roster is replicated. An excluded node is refused."""
         state = await self._turn_to_enrol()
         roster = state.meta.machine.ledger.roster
         if roster.incarnation_at(call.node) != call.former or not self._admits(call.node):
@@ -270,14 +276,14 @@ class Authority:
         return self._news(state, [incarnation])
 
     def _admits(self, node: NodeId) -> bool:
-        """Whether a node may be on the roster. Every new process calls all that are, so it must be able to reach them.
+        """Whether a node may be on the roster. Its address must be known, because each new process calls all members.
 
-        A node that has left may not know it yet, and only a controller that serves can tell it.
+        A node that was removed may not know it yet, and only a serving controller can inform it.
         """
         return node not in self.excluded and (node == self._host.node or node in self._nodes())
 
     async def leave(self, call: Leave) -> News:
-        """Take a process off the roster. A late copy finds it gone, and changes nothing."""
+        """Remove a process from the roster. A late duplicate has no effect."""
         state = await self._turn_to_enrol()
         if call.incarnation in state.meta.machine.ledger.roster.members:
             await self._enrol(state, [call.incarnation], {})
@@ -294,7 +300,8 @@ class Authority:
         before = state.meta.machine.ledger.roster
         members = {incarnation: node for incarnation, node in before.members.items() if incarnation not in gone} | new
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        version = max(before.version + 1, state.timestamps.last)  # it grows also where a salvage has lost the roster
+        # Using the timestamp keeps the version increasing even if a salvage has lost the roster.
+        version = max(before.version + 1, state.timestamps.last)
         roster = Roster(version, members, max(new, default=before.last_incarnation))
         state.enrolling = True
         state.meta.propose(
@@ -311,8 +318,8 @@ class Authority:
     ) -> None:
         if outcome is Outcome.APPLIED:
             if removes:
-                # The new roster releases the dead process's locks. It may have committed a load at a reserved
-                # timestamp, which the next holder of these locks has to see (rule R8).
+                # The new roster releases the dead process's locks. That process may have committed a load at a reserved
+                # timestamp, which the next holder of these locks must see (rule R8).
                 state.timestamps.reach(INFINITY, state.time.steady_us())
             self.on_roster(state.meta.machine.ledger.roster)  # before this process allocates another timestamp
         settle(waiter, outcome)
@@ -320,7 +327,7 @@ class Authority:
         self._roster_settled.send()
 
     async def renew(self, call: Renew) -> News:
-        """Renew a process's lease, unless it is overdue or excluded, and tell it the horizon."""
+        """Renew a process's lease, unless it is overdue or excluded, and return the GC horizon."""
         state = await self._leased(upkeep=True)
         members = state.meta.machine.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS
@@ -332,13 +339,13 @@ class Authority:
         try:
             if state.protected[0] != state.meta.machine.applied:
                 state.protected = state.meta.machine.applied, protected_in(state.meta.machine.engine)
-        except DamageError:  # nothing is removed until the protected timestamps can be read again
+        except DamageError:  # suspend garbage collection until the protected timestamps are readable again
             readers = [Timestamp(0)]
         horizon = horizon_of(readers, state.protected[1], lacks_space=self.lacks_space, full=self.full)
         return self._news(state, [call.incarnation], call, horizon)
 
     def job(self) -> Job:
-        """The job that declares silent processes dead. A pause of this process counts as one tick."""
+        """Return the job that declares unresponsive processes dead. A stall of this process counts as only one tick."""
         return Job("roster", Lifetime.PROCESS, self._tick, TICK_SECONDS, backoff=(TICK_SECONDS, TICK_SECONDS))
 
     async def _tick(self) -> None:
@@ -353,7 +360,7 @@ class Authority:
             await self._enrol(state, dead, {})
 
     def _silence(self, state: ControllerState, incarnation: int, node: NodeId) -> float:
-        """A process's silence after one more look."""
+        """Return how long a process has been silent, including the current tick."""
         if incarnation not in state.silences:
             return 0.0
         return state.silences[incarnation] + TICK_SECONDS * (CUT_OFF_SHARE if node in self.cut_off else 1.0)

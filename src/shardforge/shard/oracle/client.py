@@ -1,7 +1,8 @@
-"""A process's way to the controller's timestamps, and what it has last heard of the roster and the timeline.
+"""Fetches timestamps from the controller, and caches the latest roster and timeline for one process.
 
-All who ask before the next frame leaves share a message. Nobody joins one that was sent: its answer could miss a
-commit that has been acknowledged since. In the controller's own process a timestamp is a function call.
+All requests made before the next frame is sent share one message. A request never joins a message that was already
+sent, because that response could miss a commit that has been acknowledged since. In the controller's own process,
+allocating a timestamp is a function call.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ UNDER_WAY_MAX: Final = 4
 
 
 class _Request:
-    """One `Allocate`, and those who share it."""
+    """One `Allocate` call, and the callers that share it."""
 
     def __init__(self) -> None:
         self.replies: list[tuple[int, Reply[Sequence[Timestamp]]]] = []
-        """Each has the count of its timestamps."""
+        """Each caller's number of timestamps, and its callback."""
         self.since = Timestamp(0)
-        """The newest timestamp that was known when it was sent."""
+        """The newest timestamp that was known when the request was sent."""
         self.awaited: Awaited | None = None
 
     def tell(self, outcome: Sequence[Timestamp] | DatabaseError) -> None:
@@ -45,60 +46,60 @@ class _Request:
 
 
 class Oracle:
-    """A node's way to timestamps and the roster. Waiting raises 57P03 when there is no controller for long."""
+    """A node's client for timestamps and the roster. Calls raise 57P03 if there is no controller for too long."""
 
     def __init__(self, authority: Authority, client: ShardClient, tasks: Tasks) -> None:
         self.last = Timestamp(0)
-        """The newest timestamp that this process has heard of. Every one that is allocated from now on is above it."""
+        """The newest timestamp that this process has seen. All future allocations are above it."""
         self.roster = Roster()
         self.members: dict[int, NodeId] = {}
-        """Those of the roster."""
+        """The members of `roster`."""
         self.horizon = Horizon()
         self.timeline = Timeline()
-        """It dates every timestamp that this process has allocated."""
+        """Covers every timestamp that this process has allocated."""
         self.listeners: list[Callable[[], None]] = []
-        """Each is called when the roster has changed."""
+        """Callbacks that run when the roster changes."""
         self._authority = authority
         self._client = client
         self._tasks = tasks
         self._next: _Request | None = None
-        """The request that has not been sent, and can be joined."""
+        """The request that has not been sent yet, which new callers join."""
         self._under_way: list[_Request] = []
         self._stopped = False
         self._dated = Timestamp(0)
-        """The timeline is known to be whole up to this timestamp. `last` may have come from another process."""
+        """The timeline is known to be complete up to this timestamp. `last` may be later, if learned from a peer."""
         authority.on_roster = self._learn
         authority.on_timeline = self._learn_timeline
 
     @property
     def full(self) -> str:
-        """Which disks are so full that only deletes go on; empty if none is."""
+        """Describes the disks that are so full that only deletes are accepted. Empty if there are none."""
         return self.horizon.full if self._authority.state is None else self._authority.full
 
     @property
     def awaited_from(self) -> Timestamp:
-        """Every timestamp that this process has yet to be given is above this one."""
+        """A lower bound on every timestamp that this process will still receive."""
         return self._under_way[0].since if self._under_way else self.last
 
     @property
     def present(self) -> Timestamp:
-        """The timestamp by which ages are counted. Only at the controller does it move on without allocations."""
+        """The timestamp from which ages are measured. Only on the controller does it advance without allocations."""
         return self._authority.present() or self._dated
 
     def age_us(self, timestamp: int) -> int:
-        """How old a timestamp is, at least."""
+        """Return a lower bound on the age of a timestamp."""
         return self.timeline.age_us(timestamp, self.present)
 
     def ago(self, age_us: int) -> Timestamp:
-        """The timestamp up to which all are so much older than the last one."""
+        """Return the newest timestamp that is at least `age_us` older than the last one."""
         return self.timeline.before(min(self.last, self.present), age_us)
 
     def expiry_us(self, since: Timestamp, seconds: float) -> int:
-        """The time at which something ends that lasts so long from a timestamp on."""
+        """Return the wall-clock time that is `seconds` after the timestamp `since`."""
         return self.timeline.time_of(since) + int(seconds * 1e6)
 
     def has_expired(self, since: Timestamp, expiry_us: int) -> bool:
-        """Whether its age has reached what `expiry_us` allowed. Earlier releases stored no `since`, which is 0 then."""
+        """Whether the lifetime given by `expiry_us` has elapsed. `since` is 0 in data stored by earlier releases."""
         since = since or self.present
         return self.timeline.time_of(since) + self.age_us(since) > expiry_us
 
@@ -106,7 +107,7 @@ class Oracle:
         self.timeline = timeline
 
     def hear(self, timestamp: int) -> None:
-        """Somebody has allocated this timestamp."""
+        """Record that this timestamp has been allocated by some process."""
         if timestamp > self.last:
             self.last = Timestamp(timestamp)
 
@@ -119,13 +120,14 @@ class Oracle:
                 listener()
 
     async def ask(self, call: Call[News]) -> Sequence[int]:
-        """Call the controller, take over its news, and return their numbers."""
+        """Call the controller, update the cached state from its response, and return the response's numbers."""
         news = await self._news(call)
         self._take(news)
         return news.numbers
 
     async def _news(self, call: Call[News]) -> News:
-        if self._authority.state is not None and isinstance(call, Allocate):  # the meta shard's tenure begins with one
+        # Bypass the shard client, because the meta shard's own tenure needs a timestamp to start.
+        if self._authority.state is not None and isinstance(call, Allocate):
             with suppress(MovedError):
                 allocated = self._authority.allocate(call)
                 return allocated if isinstance(allocated, News) else await allocated
@@ -143,14 +145,14 @@ class Oracle:
             self.horizon = news.horizon
 
     def try_next(self) -> Timestamp | None:
-        """A timestamp above all given before; None if `next` must be awaited."""
+        """Allocate a timestamp without waiting, or return None if the caller must await `next`."""
         allocated = self._authority.try_next()
         if allocated is not None:
             self.last = allocated
         return allocated
 
     async def next(self) -> Timestamp:
-        """A timestamp above all given before."""
+        """Allocate a timestamp that is above all earlier ones."""
         allocated = self.try_next()
         if allocated is not None:
             return allocated
@@ -159,7 +161,7 @@ class Oracle:
         return (await later.wait())[0]
 
     def allocate(self, count: int, reply: Reply[Sequence[Timestamp]]) -> None:
-        """Give `reply` one or more rising timestamps above all given before. The roster is then as new as they are."""
+        """Allocate `count` increasing timestamps and pass them to `reply`. The roster is then at least as new."""
         found = self._authority.try_several(count)
         if found is not None:
             self.last = found[-1]
@@ -174,7 +176,7 @@ class Oracle:
         return Allocate(self.roster.version, count, Timestamp(after), self.timeline.newest)
 
     def _send_next(self) -> None:
-        """The frames are about to leave, so nobody else can join."""
+        """Send the open request, because the frames are about to be sent. No more callers can join it."""
         request = self._next
         if request is not None and len(self._under_way) < UNDER_WAY_MAX:
             request.since, self._next = self.last, None
@@ -188,7 +190,7 @@ class Oracle:
             reply(ConsensusError("the node is stopping"))
         elif self._authority.state is None:
             request.awaited = self._client.router.shard_of(META_START).call(call, reply)
-        else:  # this process waits for its own lease, or for the next window
+        else:  # this process is the controller, and is waiting for its lease or the next window
             later: Later[News] = Later()
             later.settle_by(self._tasks.spawn(self._news(call)))
             request.awaited = later.then(reply)
@@ -207,7 +209,7 @@ class Oracle:
             self._client.host.peers.before_leaving(self._send_next)
 
     def stop(self) -> None:
-        """Refuse all who wait for timestamps, and all who come."""
+        """Fail all current and future timestamp requests."""
         self._stopped = True
         for request in list(self._under_way):
             if request.awaited is not None:
@@ -215,19 +217,19 @@ class Oracle:
             self._send(request)
 
     async def refresh(self) -> Timestamp:
-        """Learn the present roster, and return the last timestamp that was given. It costs the controller no entry."""
+        """Fetch the current roster, and return the last allocated timestamp. This writes no log entry."""
         await self.ask(self._allocation(0))
         return self.last
 
     async def reserve(self, distance_us: int) -> Timestamp | None:
-        """A timestamp that the others come to so much later, or with `reach`; None where there is none now."""
+        """Reserve a timestamp `distance_us` ahead, or return None if none is available. `reach` skips ahead to it."""
         numbers = await self.ask(Reserve(distance_us))
         return Timestamp(numbers[0]) if numbers else None
 
     async def reach(self, reserved: Timestamp) -> Timestamp:
-        """Allocate a timestamp above one that was reserved; INFINITY stands for any."""
+        """Allocate a timestamp above a reserved one. INFINITY means above all reservations."""
         return Timestamp((await self.ask(self._allocation(1, reserved)))[0])
 
     async def report_exit(self, incarnation: int) -> None:
-        """Have a process declared dead at once. Requires: it has exited."""
+        """Have a process declared dead immediately. The process must have exited."""
         await self.ask(Leave(incarnation))

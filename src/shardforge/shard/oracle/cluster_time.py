@@ -1,4 +1,4 @@
-"""The time by which a controller gives timestamps. It notices a jump of the clock before anybody gets that time."""
+"""Provides the time from which the controller derives timestamps, and detects clock jumps before they are used."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Final
 from shardforge.ports import Clock
 
 JUMP_US: Final = 50_000
-"""A clock that moves by more than this against the monotonic clock has jumped."""
+"""A clock has jumped if it moves by more than this relative to the monotonic clock."""
 _ATTEMPTS: Final = 3
 
 
 def base_of(clock: Clock) -> int:
-    """A clock's time minus its monotonic time. Of a few attempts, the one counts that was interrupted least."""
+    """Return wall time minus monotonic time, using the least interrupted of a few measurements."""
     attempts = []
     for _ in range(_ATTEMPTS):
         before_ns, wall_us, after_ns = clock.monotonic_ns(), clock.wall_us(), clock.monotonic_ns()
@@ -26,7 +26,7 @@ class ClusterTime:
 
     def __init__(self, clock: Clock, on_jump: Callable[[], None]) -> None:
         self.base_us: int | None = None
-        """The cluster's time minus the monotonic clock, as it was set last."""
+        """The cluster's time minus the monotonic clock, as last set."""
         self.usable = False
         self._borrowed = False
         self._monotonic_ns = clock.monotonic_ns
@@ -34,16 +34,16 @@ class ClusterTime:
         self._on_jump = on_jump
 
     def set(self, base_us: int, *, borrowed: bool) -> None:
-        """Let it be used. `borrowed`: it is the time of other nodes, because this node's clock is wrong."""
+        """Set the time and make it usable. `borrowed` means that it comes from other nodes, as this clock is wrong."""
         self.base_us, self._borrowed, self.usable = base_us, borrowed, True
 
     def steady_us(self) -> int:
-        """The time as if no clock had jumped since it was set; 0 before that."""
+        """Return the time as if no clock had jumped since it was set, or 0 if it was never set."""
         base_us = self.base_us
         return 0 if base_us is None else self._monotonic_ns() // 1000 + base_us
 
     def now_us(self) -> int:
-        """The time; 0 until clocks have been compared."""
+        """Return the current time, or 0 until the clocks have been compared."""
         if not self.usable:
             return 0
         steady_us = self.steady_us()

@@ -1,12 +1,12 @@
-"""Compares the nodes' clocks, and sets the cluster's time. `clocks` has the rules.
+"""Compares the nodes' clocks and sets the cluster's time, using the rules in `clocks`.
 
-The controller reads every node's clock: before its first timestamp, when its own clock has jumped, and once a second.
-The nodes with a replica of the meta shard are the *jurors*, whose clocks decide. A controller whose clock is wrong lets
-another voter lead. If none can, it goes by the jurors' time.
-Each node is told the outcome, and sets its `CorrectedClock` by it.
+The controller reads every node's clock before its first timestamp, when its own clock has jumped, and once a second.
+The clocks of the *jurors*, the nodes with a replica of the meta shard, determine the time. A controller whose clock is
+wrong transfers leadership to another voter. If that is not possible, it uses the jurors' time. Each node receives the
+result and adjusts its `CorrectedClock`.
 
 Invariants:
-- No timestamp follows a clock that has not been compared since it last jumped.
+- No timestamp is derived from a clock that has not been compared since it last jumped.
 - SQL gets its clock from `checked_clock`, so no session runs before its node knows the cluster's time.
 """
 
@@ -44,30 +44,30 @@ from shardforge.shard.timeline.timeline import SLOWNESS
 ROUND_SECONDS: Final = 1.0
 AGAIN_SECONDS: Final = 0.02
 ALONE_NS: Final = 1_500_000_000
-"""Raft finds its way around cut links, but questions do not. So after this long without a time, fewer answers do."""
+"""After this long without a time, a minority of responses suffices. Raft avoids broken links, but these RPCs cannot."""
 HAND_OVER_SECONDS: Final = 0.5
-"""All waits for the time are short, because nobody renews a lease before the controller's first timestamp."""
+"""All waits for the time are short, because no process can renew its lease before the controller's first timestamp."""
 HAND_OVERS_MAX: Final = 3
-"""After so many hand-overs in a row that have failed or come back, the controller stays."""
+"""After this many consecutive leadership transfers have failed or come back, the controller stays."""
 STAY_NS: Final = 60 * 10**9
-"""Then it tries again after so long."""
+"""How long the controller then waits before it tries another transfer."""
 READINGS_MAX: Final = 4
-"""A node that starts asks for the cluster's time this often at most, until an answer is quick enough to be exact."""
+"""The maximum number of times a starting node reads the cluster's time to get a reading that is precise enough."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class ClockQuestion(msgspec.Struct, frozen=True, array_like=True):
-    """The controller's question for a node's clock."""
+    """The controller's request for a node's clock reading."""
 
     right_base_us: int | None
-    """What the node's `base_us` should have been in the last round; None if it has not answered then."""
+    """What the node's `base_us` should have been in the last round, or None if it did not respond in that round."""
     right_range_us: tuple[int, int] | None = None
-    """The range in which that lies. `right_base_us` is the point of it that is nearest to the node's base."""
+    """The range that contains the correct base. `right_base_us` is the point in it closest to the node's base."""
 
 
 class ClockAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """A node's clock. Its time is the sum of the two numbers."""
+    """A node's clock reading. Its wall time is `monotonic_us + base_us`."""
 
     monotonic_us: int
     base_us: int
@@ -80,7 +80,7 @@ READ_CLOCK: Final = Method("clock", ClockQuestion, ClockAnswer, 1.0)
 class _Heard(NamedTuple):
     reading: Reading
     base_us: int
-    """Against the node's own monotonic clock."""
+    """The base relative to the node's own monotonic clock."""
 
 
 class Timekeeper:
@@ -97,7 +97,7 @@ class Timekeeper:
         tasks: Tasks,
     ) -> None:
         self.offsets: dict[NodeId, int] = {}
-        """At the controller: by how many microseconds each node's clock is ahead of the cluster's time."""
+        """On the controller, how many microseconds each node's clock is ahead of the cluster's time."""
         self._host = host
         self._authority = authority
         self._calls = calls
@@ -112,9 +112,9 @@ class Timekeeper:
         self._is_wrong = False
         self._has_answered = False
         self._verdicts: dict[NodeId, ClockQuestion] = {}
-        """The right base of each node, until the node is told."""
+        """The correct base for each node, kept until it is sent to that node."""
         self._waiting_since_ns: int | None = None
-        """Since when too few voters have answered, while timestamps wait."""
+        """When timestamp allocation started waiting because too few voters responded."""
         self._hand_overs = 0
         self._handed_over_ns = 0
         calls.answer(READ_CLOCK, self._on_question)
@@ -123,7 +123,7 @@ class Timekeeper:
 
     @property
     def offset_us(self) -> int:
-        """By how much this node's clock is ahead of the cluster's time; 0 until it has been told that time."""
+        """How far this node's clock is ahead of the cluster's time, or 0 until that time is known."""
         return 0 if self._right_base_us is None else base_of(self._clock) - self._right_base_us
 
     @property
@@ -131,9 +131,10 @@ class Timekeeper:
         return self._right_base_us is not None and not is_far(self.offset_us)
 
     async def checked_clock(self) -> CorrectedClock:
-        """Return the node's clock once that knows the cluster's time. Raises 57P03 if there is no controller.
+        """Return the node's clock once it knows the cluster's time. Raises 57P03 if there is no controller.
 
-        A node that has just started does not wait for the controller's next rounds. It reads the time of a timestamp.
+        A node that has just started does not wait for the controller's next rounds. It allocates a timestamp and uses
+        that timestamp's time.
         """
         readings: list[Reading] = []
         while self._right_base_us is None:
@@ -151,7 +152,7 @@ class Timekeeper:
         return Reading(time_us - self._clock.monotonic_ns() // 1000, time_us - asked_us)
 
     async def _on_question(self, question: ClockQuestion) -> ClockAnswer:
-        # The verdict on an earlier process may refer to the monotonic clock from before a reboot.
+        # A result computed for an earlier process may refer to the monotonic clock from before a reboot.
         if question.right_base_us is not None and self._has_answered:
             self._learn(question.right_base_us, question.right_range_us)
         self._has_answered = True
@@ -168,7 +169,7 @@ class Timekeeper:
     # ---- at the controller -----------------------------------------------------------------------
 
     def job(self) -> Job:
-        """The job that compares clocks whenever this node leads the meta shard."""
+        """Return the job that compares clocks whenever this node leads the meta shard."""
         return Job("clock comparison", Lifetime.PROCESS, self._round, self._wait, at_once=True, backoff=(0.1, 1.0))
 
     async def _round(self) -> None:
@@ -184,7 +185,7 @@ class Timekeeper:
             self._hand_overs = 0
 
     async def _compare(self, state: ControllerState) -> float:
-        """Make one round, and return the seconds until the next."""
+        """Run one round of comparison, and return the seconds until the next."""
         here, members = self._host.node, state.meta.group.members
         voters = [NodeId(node) for node in members.voters]
         others = sorted({*self._nodes(), *voters} - {here})
@@ -210,7 +211,8 @@ class Timekeeper:
         is_right = agree(readings[here], right)
         base_us = readings[here].low_us if is_right else _borrowed_base(right, state.time.base_us)
         self._judge(heard, base_us, others)
-        if len(jurors) == 1:  # the next round would follow any jump of the only clock, so sessions do that at once
+        # The next round would adopt any jump of the only clock, so let sessions see it immediately.
+        if len(jurors) == 1:
             self._corrected.follow_machine()
         heirs = [node for node in voters if node in readings and agree(readings[node], right)]
         unfit = self._host.surroundings.sick.union(self._authority.excluded)
@@ -229,29 +231,30 @@ class Timekeeper:
         asked_us = self._clock.monotonic_ns() // 1000
         answer = await self._calls.to(node, READ_CLOCK, question)
         answered_us = self._clock.monotonic_ns() // 1000
-        if answered_us - asked_us <= READ_CLOCK.seconds * 1e6:  # after a longer stall it would agree with any clock
+        # A slower reading would be so wide that it agrees with any clock.
+        if answered_us - asked_us <= READ_CLOCK.seconds * 1e6:
             time_us = answer.monotonic_us + answer.base_us
             heard[node] = _Heard(Reading(time_us - answered_us, time_us - asked_us, answer.steady), answer.base_us)
 
     def _readings(self, heard: Mapping[NodeId, _Heard], jurors: Collection[NodeId]) -> dict[NodeId, Reading]:
-        """The jurors' clocks, with this node's as it is now."""
+        """Return the jurors' readings, with a fresh one for this node."""
         base_us = base_of(self._clock)
         readings = {node: one.reading for node, one in heard.items() if node in jurors}
         return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
 
     def _recorded_us(self, state: ControllerState) -> int:
-        """The base by which it would now be the last recorded time. The window is ahead of that time."""
+        """Return the base of a clock that now shows the last recorded time. The window is ahead of that time."""
         recorded_us = state.timeline.time_of(state.timestamps.window) - SLOWNESS * WINDOW_US
         return recorded_us - self._clock.monotonic_ns() // 1000
 
     def _judge(self, heard: Mapping[NodeId, _Heard], base_us: int, others: Collection[NodeId]) -> None:
-        """Note how far each clock is from the cluster's time. A node that has not answered stays as it was."""
+        """Record each clock's offset from the cluster's time. A node that did not respond keeps its previous offset."""
         self._learn(base_us)
         offsets = {node: offset for node, offset in self.offsets.items() if node in others}
         for node, (reading, its_base_us) in heard.items():
             offset, was_far = offset_us(reading, base_us), is_far(offsets.get(node, 0))
             if not is_far(offset) and _width_us(reading) > TOLERANCE_US:
-                continue  # so slow an answer does not show that a clock is right
+                continue  # a response this slow cannot prove that the clock is right
             if is_far(offset) != was_far:
                 _tell(f"node {node}", offset)
             right_range_us = its_base_us + base_us - reading.high_us, its_base_us + base_us - reading.low_us
@@ -259,7 +262,7 @@ class Timekeeper:
         self.offsets = offsets | {self._host.node: self.offset_us}
 
     def _hand_over(self, state: ControllerState, heirs: Sequence[NodeId]) -> bool:
-        """Give no timestamps, and let another voter lead; False if that has no prospect."""
+        """Stop allocating timestamps and transfer leadership to another voter. Return False if that is futile."""
         now_ns = self._clock.monotonic_ns()
         if not heirs or (self._hand_overs >= HAND_OVERS_MAX and now_ns - self._handed_over_ns < STAY_NS):
             return False
@@ -276,12 +279,12 @@ def _width_us(reading: Reading) -> int:
 
 
 def _is_settled(readings: Collection[Reading], jurors: int) -> bool:
-    """Whether further answers cannot change the outcome."""
+    """Whether more responses can no longer change the outcome."""
     return len(readings) == jurors or any(has_majority(one, readings, jurors) for one in readings)
 
 
 def _borrowed_base(right: Reading, running_us: int | None) -> int:
-    """The base of another node's clock. The cluster's time does not follow the jitter of readings."""
+    """Return the base of another node's clock, keeping the current base if the difference is only jitter."""
     if running_us is not None and abs(offset_us(right, running_us)) <= JUMP_US:
         return running_us
     return (right.low_us + right.high_us) // 2

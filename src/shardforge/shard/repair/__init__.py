@@ -1,10 +1,10 @@
-"""This package saves what it can of a shard that has no healthy majority. It works on files that no replica has open.
+"""Recovers as much as possible of a shard without a healthy majority, from files that no replica has open.
 
-    salvage          opens the only copy of a shard with what is left of it
-    catalog_copy     keeps a second copy of a lone node's catalog
+    salvage          opens a shard's only replica despite corruption
+    catalog_copy     keeps a backup copy of a single-node cluster's catalog
     catalog_salvage  rebuilds the catalog from that copy
-    survivor         lets one replica go on alone
+    survivor         makes one surviving replica the only voter of its group
 
-While other nodes have the data, a running replica repairs itself (`shard/replica/repair.py`).
-docs/guides/disks.md describes what users see of each case.
+As long as other nodes have the data, a running replica repairs itself instead (`shard/replica/repair.py`).
+docs/guides/disks.md describes what users see in each case.
 """

@@ -1,12 +1,13 @@
-"""The second copy of the catalog's shard on a node that is alone: one file, `catalog.copy`, beside engine and log.
+"""Keeps a backup copy of the meta shard on a single-node cluster, in the file `catalog.copy`.
 
-Everything else is found through the catalog, and a lone node can fetch it from nobody. While the log goes back to the
-shard's beginning it can give everything back. So the copy is written when the log is about to be cut:
+All other data is found through the catalog, and a single node has no peer to fetch it from. As long as the log reaches
+back to the shard's creation, the log alone can rebuild the catalog. So the copy is written when the log is about to be
+truncated:
 
-    copy (state as of entry 104,233)  +  log (from an entry up to that one on)  =  the catalog as it is
+    copy (state as of entry 104,233)  +  log (starting at or before that entry)  =  the current catalog
 
-The file is a sequence of small pieces with checksums. Each begins with the entry that the copy is as of, so whatever
-part of it can still be read is of use.
+The file is a sequence of small checksummed pieces. Each piece starts with the copy's applied index, so any piece that
+is still readable is usable on its own.
 """
 
 from __future__ import annotations
@@ -25,25 +26,25 @@ from shardforge.storage.files import Files
 
 NAME: Final = "catalog.copy"
 _PIECE_BYTES: Final = 16 << 10
-"""One damaged byte costs at most this many bytes."""
+"""One corrupt byte loses at most this many bytes."""
 _MAGIC: Final = b"SFC\x01"
 _FRAME: Final = len(_MAGIC) + 4
 _INDEX_KEY: Final = b""
-"""No key of an engine is empty."""
+"""The key under which a piece stores the applied index. No engine key is empty, so it cannot collide."""
 
 
 class CatalogCopy(NamedTuple):
     """The readable part of a copy."""
 
     entry: int
-    """The last one that it has."""
+    """The index of the last entry that the copy includes."""
     pieces: list[list[Pair]]
     gaps: list[tuple[bytes, bytes]]
-    """The spans of keys that cannot be read."""
+    """The key spans that are unreadable."""
 
 
 def write_copy(files: Files, folder: Path, engine: Engine) -> None:
-    """Put a copy of the engine's present state in the old one's place, durably. Blocks. Raises OSError."""
+    """Durably replace the copy with the engine's current state. Blocks. Raises OSError."""
     draft = folder / f"{NAME}.draft"
     if files.exists(draft):
         files.remove(draft)
@@ -62,7 +63,7 @@ def write_copy(files: Files, folder: Path, engine: Engine) -> None:
 
 
 def read_copy(files: Files, folder: Path) -> CatalogCopy | None:
-    """Read what is left of the copy; None when there is none, or nothing of it can be read."""
+    """Read the intact parts of the copy. Return None if there is no copy or none of it is readable."""
     try:
         data = files.read(folder / NAME)
     except OSError:
@@ -85,9 +86,9 @@ def read_copy(files: Files, folder: Path) -> CatalogCopy | None:
 
 
 def index_of(files: Files, folder: Path) -> int:
-    """Up to which entry the copy has everything; 0: there is none.
+    """Return the copy's applied index, or 0 if there is no copy.
 
-    Raises: DamageError when a part of it cannot be read.
+    Raises: DamageError if any part of it is unreadable.
     """
     path = folder / NAME
     if not files.exists(path):
@@ -99,7 +100,7 @@ def index_of(files: Files, folder: Path) -> int:
 
 
 def _readable(data: bytes) -> Iterator[tuple[int, list[Pair], bool]]:
-    """Offset and pairs of each piece that is whole, and whether it is the last of the file."""
+    """Yield the offset and the pairs of each intact piece, and whether it is the file's last piece."""
     at = data.find(_MAGIC)
     while at >= 0:
         end = _end_of(data, at)

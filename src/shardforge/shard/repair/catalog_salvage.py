@@ -1,7 +1,7 @@
-"""Rebuilds a lone node's catalog shard from its copy and from what can be read of its damaged data files.
+"""Rebuilds a single node's meta shard from its backup copy and the readable parts of its corrupt data files.
 
-Nothing is lost where either of the two can be read. The log goes on from the copy, so what the newer data files give
-besides is applied once more, which changes nothing.
+A key is lost only if it is unreadable in both. The log is replayed from the copy's applied index. Newer data taken from
+the data files is therefore applied a second time, which is harmless.
 """
 
 from __future__ import annotations
@@ -38,18 +38,19 @@ def rebuild_catalog(
     engines: Engines,
     wall_us: int,
 ) -> tuple[Engine, bool]:
-    """Another engine, and whether it lacks anything. Blocks. Raises DamageError when there is nothing to make it of.
+    """Return a rebuilt engine, and whether any data was lost. Blocks. Raises DamageError if no source is usable.
 
-    `old`: the damaged one, if it opens; `lacks_files`: it opened without some; `said`: what is wrong with it.
+    `old` is the corrupt engine, if it could be opened. `lacks_files` is true if it was opened without some of its
+    files. `said` describes the corruption.
     """
     folder = directory.shard(shard.id).path
     copy = read_copy(directory.files, folder)
     if copy is not None and log is not None and not log.base_index <= copy.entry <= log.last_index:
-        copy = None  # it is of a time when the node was not alone
+        copy = None  # the copy is stale: the node has had peers since it was written
     engine = engines.open(engines.new_folder(folder))
     try:
         lost = _fill(engine, old, lacks_files, copy)
-        known = applied_of(engine)  # the engine must say from which entry on the log is to be applied
+        known = applied_of(engine)  # the engine must record the entry from which to replay the log
         if copy is not None and known.index != copy.entry:
             term = None if log is None else log.term(copy.entry)
             engine.write([mvcc.put_applied(encode_applied(Applied(copy.entry, term or known.term)))])
@@ -60,14 +61,14 @@ def rebuild_catalog(
     except BaseException:
         engine.close()
         raise
-    if lost:  # without a roster every process joins again, and reads the catalog that is left
+    if lost:  # clearing the roster makes every process rejoin and reload what is left of the catalog
         engine.write([mvcc.put_gc_threshold(wall_us), put_ledger(Ledger())])
     engine.flush()
     return engine, lost
 
 
 def _fill(engine: Engine, old: Engine | None, lacks_files: bool, copy: CatalogCopy | None) -> bool:
-    """Write what the copy has, and from the damaged engine what it has not; whether some is in neither."""
+    """Fill `engine` from the copy, and the copy's gaps from the corrupt engine. Return whether data was lost."""
     if copy is not None:
         for pairs in copy.pieces:
             engine.write(pairs)
@@ -79,7 +80,7 @@ def _fill(engine: Engine, old: Engine | None, lacks_files: bool, copy: CatalogCo
 
 
 def _take(engine: Engine, old: Engine, start: bytes, end: bytes) -> bool:
-    """Write what can be read of a span of the damaged engine; whether some cannot."""
+    """Copy the readable part of a span from the corrupt engine. Return whether any of it was unreadable."""
     lost = False
     while start < end:
         pairs, gap, start = read_past(lambda key: old.scan(key, end), start, end, _PAIRS_AT_ONCE)
@@ -89,9 +90,9 @@ def _take(engine: Engine, old: Engine, start: bytes, end: bytes) -> bool:
 
 
 def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: ShardLog, wall_us: int) -> None:
-    """Begin behind the log: whether its entries are applied cannot be told any more."""
+    """Recreate the shard's metadata, and mark the whole log as applied, since its real applied index is lost."""
     last = log.last_index
-    engine.delete_span(*mvcc.DIRT)  # all of the shard counts as dirty
+    engine.delete_span(*mvcc.DIRT)  # the whole shard then counts as dirty
     engine.write(
         [
             change_notes.give_up(),

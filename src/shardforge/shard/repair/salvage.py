@@ -1,15 +1,15 @@
-"""The only copy of a shard, with damaged files: it is opened all the same, with what is left.
+"""Opens a shard's only replica despite corrupt files, keeping as much of its data as possible.
 
-    damaged           what is done                                                              what is lost
-    RocksDB's files   if the log has all entries from the first on, they are applied again      nothing
-    the catalog's     otherwise they are rebuilt from their copy, see `repair.catalog_salvage`  nothing
-    its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
-    a data file       otherwise the others are read, and what asks for that one fails           its rows
-    the log           entries that cannot be read become entries without effect                 their commits
-    all files         an empty engine and an empty log are made, but never for the catalog      all commits
+    what is corrupt      action                                                            what is lost
+    any RocksDB file     if the log is complete from the first entry, replay it            nothing
+    the catalog's files  otherwise rebuild from its copy (`repair.catalog_salvage`)        nothing
+    the MANIFEST         otherwise build a new one from the intact data files              unknown
+    a data file          otherwise serve the other files; reads of that file fail          its rows
+    the log              replace unreadable entries with no-ops                            their commits
+    all files            create an empty engine and log, except for the catalog            all commits
 
-Where anything is lost the shard is only read from then on, and its file `read-only` has the reason. Where no read
-would fail for the loss, the shard is quarantined too. The files as they were found are kept in `damaged/`.
+If anything is lost, the shard becomes read-only, and its file `read-only` records the reason. If the loss would not
+cause any read to fail, the shard is also quarantined. The original files are preserved in `damaged/`.
 """
 
 from __future__ import annotations
@@ -58,22 +58,22 @@ from shardforge.storage.wal.recovery import has_segments
 from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
 
 WRITES_KEPT: Final = 1000
-"""This many writes of lost commits are remembered, for operators."""
+"""The maximum number of writes of lost commits that are saved for operators."""
 AHEAD_US: Final = 60_000_000
-"""The catalog's log also bounds the timestamps that were given: none was further ahead of the timeline."""
+"""The meta shard's log also holds the timestamp window. If that is lost, no timestamp was further ahead than this."""
 
 
 class Loss(NamedTuple):
-    """What a salvaged replica has lost."""
+    """Describes what a salvaged replica has lost."""
 
     damage: str
-    """Why rows are missing; "": none are."""
+    """Why rows are missing, or "" if none are."""
     commits: str
     """A description of the missing commits."""
     writes: Sequence[KeyValue] = ()
-    """Some of what they wrote, as far as it can be told."""
+    """Some writes of those commits, to the extent that they could be decoded."""
     is_silent: bool = False
-    """Whether reads may be wrong because of the `damage`, and not fail."""
+    """Whether the `damage` may cause reads to return wrong results instead of failing."""
 
 
 def open_salvaged(
@@ -86,15 +86,19 @@ def open_salvaged(
     kept: bool,
     note: Callable[[Loss], None],
 ) -> tuple[Engine, ShardLog]:
-    """Open a shard that no other node has; `path` is its engine's folder. `kept`: rewrite no file of it. Blocks.
+    """Salvage and open a shard that has no other replica. Blocks.
 
-    `note` is called before anything is mended, because no later start could tell the loss from the files.
-    Raises: DamageError when nothing can be had of it.
+    `path` is the engine's folder. If `kept` is true, the shard is already read-only and its files must not be
+    rewritten. `note` is called with the loss before anything is repaired, because a later start could no longer detect
+    the loss from the files.
+
+    Raises: DamageError if nothing can be salvaged.
     """
     wal = directory.shard(shard.id).wal
     had_log = has_segments(directory.files, wal)
     log = _whole_log(directory.files, wal) if had_log else None
-    is_log_gone = not had_log or (log is not None and not log.last_index)  # an earlier attempt has made an empty one
+    # An empty log was created by an earlier attempt.
+    is_log_gone = not had_log or (log is not None and not log.last_index)
     engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, kept, log, is_log_gone)
     note(loss)
     if (folder := engines.folder_of(engine)).name != path.name:
@@ -104,7 +108,7 @@ def open_salvaged(
         put_own_records(engine, shard, node, log, wall_us)
     applied = applied_of(engine)
     if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
-        log.close()  # some of it is missing
+        log.close()  # the log does not connect to the engine's state
         log = None
     window: list[Command] = []
     if log is None:
@@ -136,7 +140,7 @@ def _salvage_engine(
     log: ShardLog | None,
     is_log_gone: bool,
 ) -> tuple[Engine, Loss]:
-    """An engine with what is left of the data files, and what it lacks. A rebuilt one is not the shard's yet."""
+    """Return an engine with the salvageable data, and what was lost. The caller must install a rebuilt engine."""
     damage = commits = ""
     engine, said = _whole_engine(path, shard, engines, kept)
     if engine is None and log is not None and log.base_index <= FIRST <= log.last_index and shard.epoch == 1:
@@ -156,7 +160,7 @@ def _salvage_engine(
                 engine.close()
                 raise DamageError(damage)
             commits = commits or "maybe the last commits, as data files do not tell what they have"
-    elif not applied_of(engine).index:  # it was never flushed, or its files are gone
+    elif not applied_of(engine).index:  # the engine was never flushed, or its files are gone
         if shard.id == META_SHARD and (is_log_gone or (log is not None and log.base_index > FIRST)):
             engine.close()
             said = f'the files of "{path}" are gone'
@@ -166,7 +170,7 @@ def _salvage_engine(
             damage = "its log and its data files are gone"
         elif shard.epoch > 1:
             damage, commits = "its data files are gone", "the commits before its last split or merge"
-    # A rebuilt catalog simply lacks what was unreadable, and a rebuilt MANIFEST may bring deleted rows back.
+    # These losses are silent: a rebuilt catalog lacks unreadable rows, and a rebuilt MANIFEST may revive deleted ones.
     is_rebuilt = shard.id == META_SHARD or engines.folder_of(engine).name != path.name
     return engine, Loss(damage, commits, is_silent=bool(damage) and is_rebuilt)
 
@@ -186,9 +190,9 @@ def _whole_log(files: Files, folder: Path) -> RaftLog | None:
 
 
 def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bool) -> tuple[Engine | None, str]:
-    """The engine if nothing is wrong with it, as far as is looked, and else what is.
+    """Open and check the engine. Return it if the checks pass, or else None and a description of the problem.
 
-    The catalog is read to its end: a lone node needs all of it.
+    The catalog is read in full, because a single node needs all of it.
     """
     try:
         engine = engines.open(path, damaged=kept)
@@ -204,14 +208,14 @@ def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bo
             said = damage.message
         else:
             return engine, ""
-    elif engine.damage is not None:  # it names the file
+    elif engine.damage is not None:  # this error names the corrupt file
         said = engine.damage.message
     engine.close()
     return None, said
 
 
 def read_everything(engine: Engine) -> None:
-    """Read an engine to its end, so that damage shows. Blocks. Raises DamageError."""
+    """Scan a whole engine to detect any corruption. Blocks. Raises DamageError."""
     for _ in engine.scan(START, END):
         pass
 
@@ -226,7 +230,7 @@ def _catalog(
     engines: Engines,
     wall_us: int,
 ) -> tuple[Engine, str]:
-    """Rebuild the catalog's engine. Also return what was wrong with the old one, if that has cost anything."""
+    """Rebuild the catalog's engine. Also return a description of the corruption if data was lost, otherwise ""."""
     old: Engine | None = None
     lacking: list[str] = []
     try:
@@ -242,7 +246,7 @@ def _catalog(
 
 
 def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> str:
-    """The damage of a rebuilt catalog. If it has cost nothing, it is reported as a repair instead."""
+    """Return `said` if the rebuilt catalog lost data. Otherwise report a successful repair and return ""."""
     if is_lost:
         return said
     directory.repaired.append(f"shard {META_SHARD}: data files were damaged, and are made anew of their copy: {said}")
@@ -252,9 +256,9 @@ def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> st
 def _damaged_engine(
     directory: DataDirectory, path: Path, shard: ShardDescriptor, said: str, engines: Engines
 ) -> tuple[Engine, str, list[str]]:
-    """An engine over damaged files, what is wrong with it, and the files that it lacks without an error to say so.
+    """Open an engine on corrupt files. Also return a description of the problem, and the files silently omitted.
 
-    The files as they are stay in `damaged/`.
+    The original files are preserved in `damaged/`.
     """
     directory.keep_damaged(shard.id, path, said)
     try:
@@ -271,7 +275,7 @@ def _damaged_engine(
 
 
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
-    """Whether the engine says what it has applied, and for whom."""
+    """Whether the shard's metadata, such as its applied index and membership, is readable from the engine."""
     try:
         applied_of(engine)
         membership_of(engine)
@@ -287,9 +291,10 @@ def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
 def _salvage_log(
     files: Files, folder: Path, engine: Engine, applied: Applied
 ) -> tuple[str, list[KeyValue], Callable[[], None]]:
-    """Read what a log still has after the engine's last entry.
+    """Read what is left of a log after the engine's last applied entry.
 
-    Return which commits are lost, what they wrote, and the call that makes a log of the rest.
+    Return a description of the lost commits, their writes, and a function that rewrites the log with the remaining
+    entries.
     """
     remains = SalvagedLog(files, folder, applied.index)
     entries: list[Entry] = []
@@ -311,7 +316,7 @@ def _salvage_log(
 
 
 def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
-    """Take files of loaded rows out of a log that has lost pieces of them, as they cannot be linked; how many."""
+    """Remove the `Ingest` commands of bulk-load files whose pieces were lost, and return how many were removed."""
     pieces: set[tuple[bytes, int]] = set()
     torn = 0
     for at, (index, term, data) in enumerate(entries):
@@ -334,7 +339,7 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
 
 
 def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
-    """The writes of a damaged entry. They are shown to operators, and never applied."""
+    """Yield the writes of a corrupt entry. They are shown to operators, and never applied."""
     try:
         index, _, data = unpack_entry(payload)
         commands = list(commands_in(data)) if index > after else []

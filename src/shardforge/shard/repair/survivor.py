@@ -1,7 +1,7 @@
-"""Lets one replica go on alone when the majority of its group is lost for good, and says what it holds.
+"""Inspects a surviving replica, and makes it the only voter after its group's majority is permanently lost.
 
-Everything in its log counts from then on, whether a majority had it or not: nobody is left to say otherwise. Membership
-changes in the log that are not applied yet would bring the lost members back, so they become entries without effect.
+Every entry in its log is then treated as committed, whether or not a majority had it, because no other replica is left
+to contradict it. Unapplied membership changes would bring the lost members back, so they are replaced by no-ops.
 """
 
 from __future__ import annotations
@@ -36,35 +36,35 @@ from shardforge.storage import change_notes, mvcc
 from shardforge.storage.engine import Engine
 
 LOOKED_AT: Final = 10_000
-"""This many of the last entries are searched for a commit."""
+"""The number of entries at the end of the log that are searched for commits."""
 NORMAL: Final = bytes((EntryKind.NORMAL,))
 
 
 class Extent(NamedTuple):
-    """How far one replica has come."""
+    """How up to date one replica is."""
 
     applied: Applied
     last: int
-    """The newest entry of its log."""
+    """The index of the newest entry in its log."""
     last_term: int
     voters: Sequence[int]
-    """The group's voters, as far as the replica knows."""
+    """The group's voters, according to this replica."""
     newest: Timestamp
-    """The latest commit that was found in the log; 0: none in its last entries."""
+    """The latest commit timestamp in the last entries of the log, or 0 if they have no commit."""
 
     @property
     def order(self) -> tuple[int, int]:
-        """The replica with the greatest has all that the others have."""
+        """A sort key. The replica with the greatest value has everything that the others have."""
         return self.last_term, self.last
 
 
 def log_continues(engine: Engine, log: ShardLog) -> bool:
-    """Whether the log goes on where the engine ends. If not, some of its files are lost, and only the engine counts."""
+    """Whether the log connects to the engine's state. If not, log files were lost and only the engine is used."""
     return log.base_index <= applied_of(engine).index <= log.last_index
 
 
 def extent_of(engine: Engine, log: ShardLog) -> Extent:
-    """Look at a replica that nobody uses. Raises DamageError."""
+    """Inspect a replica that is not in use. Raises DamageError."""
     applied, members = applied_of(engine), membership_of(engine)
     last = log.last_index if log_continues(engine, log) else applied.index
     voters = tuple(sorted({*members.voters, *members.voters_outgoing}))
@@ -72,7 +72,7 @@ def extent_of(engine: Engine, log: ShardLog) -> Extent:
 
 
 def _newest(log: ShardLog) -> Timestamp:
-    """The timestamp of the last commit in the log; they need not be in order."""
+    """Return the highest commit timestamp near the end of the log. Commits are not necessarily in timestamp order."""
     first = max(log.base_index + 1, log.last_index + 1 - LOOKED_AT)
     found = Timestamp(0)
     for start in range(first, log.last_index + 1, 1000):
@@ -86,7 +86,7 @@ def _newest(log: ShardLog) -> Timestamp:
 
 
 def _unapplied(engine: Engine, log: ShardLog) -> Iterator[tuple[int, int, bytes]]:
-    """The entries that the engine lacks. After a crash these are all since its last flush."""
+    """Yield the entries that the engine has not applied. After a crash, that is all entries since its last flush."""
     if not log_continues(engine, log):
         return
     for start in range(applied_of(engine).index + 1, log.last_index + 1, 100):
@@ -94,12 +94,12 @@ def _unapplied(engine: Engine, log: ShardLog) -> Iterator[tuple[int, int, bytes]
 
 
 def unapplied_commands(engine: Engine, log: ShardLog) -> Iterator[Command]:
-    """The commands that the next start applies."""
+    """Return the commands that the next start will apply."""
     return (command for _, _, data in _unapplied(engine, log) for command in commands_in(data))
 
 
 def collected_below(engine: Engine, log: ShardLog) -> Timestamp:
-    """The timestamp below which versions may be gone once the log is applied."""
+    """Return the timestamp below which versions may be missing once the log is applied."""
     found = mvcc.gc_threshold(engine)
     for one in unapplied_commands(engine, log):
         if isinstance(one, Collect | Clear):
@@ -110,22 +110,22 @@ def collected_below(engine: Engine, log: ShardLog) -> Timestamp:
 
 
 def unapplied_voters(engine: Engine, log: ShardLog) -> set[int]:
-    """The voters that only the log knows of. They may have committed more than this replica has."""
+    """Return the voters that are added only by unapplied entries. They may have commits that this replica lacks."""
     changes = (decode_conf_change(data[1:]) for _, _, data in _unapplied(engine, log) if data[:1] != NORMAL)
     return {one.node for change in changes for one in change.changes if one.kind is ChangeKind.ADD_VOTER}
 
 
 def commands_in(data: bytes) -> Iterator[Command]:
-    """The commands in a stored entry's data. One that only wraps others gives way to those."""
+    """Yield the commands in a stored entry's data, unwrapping commands that only contain others."""
     for command in decode(data[1:]) if data[:1] == NORMAL and data != NORMAL else ():
         for one in command.commands if isinstance(command, Run) else (command,):
             yield one.command if isinstance(one, Assemble) else one
 
 
 def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Command] = ()) -> None:
-    """Make `node` the only voter of the replica's group, durably, with these commands at its log's end. Blocks.
+    """Durably make `node` the only voter of the replica's group, and append the commands `then` to its log.
 
-    After a crash it may be done again.
+    This blocks. It is safe to repeat after a crash.
     """
     applied = applied_of(engine)
     if not log_continues(engine, log):

@@ -1,19 +1,19 @@
-"""A replica is one node's copy of a shard. `Replica` (`replica`) holds the following parts, and drives them.
+"""Implements a replica: one node's copy of a shard. `Replica` (`replica`) owns and drives the following parts.
 
     machine     `replica.machine`: the engine and the log, and the application of entries
     member      `replica.group`: the Raft core, the group's members and leader, and the messages to them
-    proposals   the commands that wait for an entry, or for its outcome
+    proposals   the commands that are waiting for an entry or for its outcome
     log_writer  writes and syncs the log
-    flushing    makes the engine durable, and decides when the log is cut
-    compaction  gives back the space of removed data
+    flushing    flushes the engine, and decides when to truncate the log
+    compaction  reclaims the space of removed data
     staging     holds a snapshot between its arrival and its installation
-    repair      rebuilds damaged files from another member
+    repair      rebuilds corrupt files from another member
 
-No part knows the replica. A part that needs something of it gets a callback. `reader` reads the rows of a replica.
+The parts have no reference to the replica, and use callbacks instead. `reader` reads a replica's rows.
 
-All replicas of a node share the services in `context`, among them:
+All replicas of a node share the services in `context`, including:
 
-    turns       decides when replicas make entries of their queued commands, by the rules of `pacing`
-    passes      lets the replicas that have work take their steps, and runs their syncs together
-    sleep       stops the ticks of idle groups, and sends one beat for all of them
+    turns       group commit: decides when replicas turn their queued commands into entries, using `pacing`
+    passes      runs the replicas that have work, and issues their log syncs together
+    sleep       stops ticking idle groups, and sends one combined heartbeat for all of them
 """

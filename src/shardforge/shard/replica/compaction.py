@@ -1,16 +1,17 @@
-"""Compactions that give back the space of what was removed from one replica's engine.
+"""Schedules compactions that reclaim the space of data removed from one replica's engine.
 
-RocksDB compacts where much is written. Left alone it would keep, for as long as nobody writes, the other half of a
-split shard, dropped tables, and deleted rows. So a compaction is asked for:
+RocksDB compacts only where there are many writes. Without writes, it would keep the other half of a split shard,
+dropped tables and deleted rows indefinitely. So a compaction is requested:
 
-    at once       after a split
-    by bytes      when the emptied spans together hold an eighth of the files, or 8 MB; on a nearly full disk, after any
-    by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
-    when idle     for files that are dense with removed keys, which slow scans down; by count for small shards too;
-                  and where all files are small for the number of removed versions, which may have been the wide ones
-    at the start  for files in which nothing counts any more, as a stop may have come before one of the others
+    immediately   after a split
+    by bytes      when cleared spans make up an eighth of the files, or 8 MB; on a nearly full disk, after any
+    by count      when removed versions and intents number half of the remaining keys; on a nearly full disk, after any
+    when idle     for files dense with tombstones, which slow down scans; by count for small shards too; and if the
+                  files are small relative to the number of removed versions, which may have been the large ones
+    at startup    for files without live data, because a shutdown may have preceded one of the other triggers
 
-The counts outlive a restart, and come with a copied state: the files keep a mark of each removal until its compaction.
+The counts survive restarts and snapshot transfers, because the files keep a tombstone for each removal until it is
+compacted.
 """
 
 from __future__ import annotations
@@ -31,27 +32,27 @@ from shardforge.storage.removed_keys import RemovedKeys
 
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4
-"""After a compaction, the next one that can wait does so for this many times the first one's duration."""
+"""After a compaction, the next non-urgent one is delayed by this multiple of its duration."""
 WORTHWHILE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_BYTES", 8 << 20, small=2000)
-"""Files that are smaller together are compacted only where the disk lacks space."""
+"""An engine whose files are smaller than this in total is compacted only if the disk is short of space."""
 WORTHWHILE_IDLE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_IDLE_BYTES", 256 << 10, small=500)
-"""The lower limit for a shard that is idle after versions were collected. Hundreds of small shards add up."""
+"""A lower threshold for a shard that is idle after garbage collection. Hundreds of small shards add up."""
 MANY_KEYS: Final = limits.declare(__name__, "MANY_KEYS", 10_000, small=10)
-"""A scan takes milliseconds to step over this many removed keys."""
+"""Skipping this many tombstones takes a scan milliseconds."""
 BYTES_A_KEY: Final = 4096
-"""An idle shard may rewrite this many bytes for each removed key, so compactions cost a multiple of the writes."""
+"""An idle shard may rewrite this many bytes per removed key, which bounds compaction cost relative to writes."""
 DEAD_PART: Final = 8
-"""Emptied spans wait for their compaction while they hold less than one byte in this many of the files.
+"""Cleared spans are not compacted while they make up less than 1/DEAD_PART of the files' bytes.
 
-However small a span is, its compaction rewrites the whole files that it lies in.
+However small a span is, compacting it rewrites every file that it overlaps.
 """
 _VERSIONS: Final = b"v"
 _INTENTS: Final = b"i"
-"""The first bytes of the engine's keys of versions and of intents, as in `mvcc.KINDS`."""
+"""The first byte of the engine keys of versions and of intents, as in `mvcc.KINDS`."""
 
 
 class Compactor:
-    """The compactions that one replica asks for: one at a time, on a thread."""
+    """Runs one replica's requested compactions, one at a time, on a thread."""
 
     def __init__(
         self,
@@ -60,7 +61,7 @@ class Compactor:
         failed: Callable[[OSError | DatabaseError], None],
         stopped: Callable[[], None],
     ) -> None:
-        """`stopped` is called when a compaction has found no room: the engine may have to be opened again."""
+        """`stopped` is called when a compaction runs out of disk space, because the engine may need to be reopened."""
         self._stopped = stopped
         self._machine = machine
         self._blocking = context.blocking
@@ -68,9 +69,9 @@ class Compactor:
         self._failed = failed
         self._wanted: list[Bounds] = []
         self._emptied: list[Bounds] = []
-        """The spans that were emptied, and whose bytes are still to be counted."""
+        """The cleared spans whose size has not been measured yet."""
         self._dead: dict[Bounds, int] = {}
-        """The emptied spans that wait for their compaction, with the bytes that the files hold of each."""
+        """The cleared spans that are waiting for compaction, with the bytes that each occupies in the files."""
         self._task: asyncio.Task[None] | None = None
         self._compacting = False
         self._rest_until_ns = 0
@@ -78,34 +79,34 @@ class Compactor:
         self._applied = 0
         self._removed = 0
         self._removed_spans: dict[bytes, Bounds] = {}
-        """The first and the last removed key of each kind."""
+        """The smallest and the largest removed key of each kind."""
         self._sample = RemovedKeys()
         self._unjudged = 0
-        """The keys that were removed since the last look for dense files."""
+        """The number of keys removed since the last search for files dense with tombstones."""
         self._wants_dense = False
 
     @property
     def busy(self) -> bool:
-        """Whether a compaction is under way, so that the engine's size is about to fall."""
+        """Whether a compaction is running, so that the engine is about to shrink."""
         return self._task is not None and not self._task.done()
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all but a few of the removed keys are compacted, or lie too far apart for that."""
+        """Whether nearly all removed keys have been compacted away, or are too sparse to be worth it."""
         return self._unjudged < MANY_KEYS and not self.busy
 
     def want(self, spans: Sequence[Bounds]) -> None:
-        """Have spans of the engine compacted in the background."""
+        """Schedule a background compaction of engine spans."""
         self._wanted += [span for span in spans if span not in self._wanted]
         self._begin()
 
     def cleared(self, spans: Sequence[Bounds]) -> None:
-        """Note that spans of the engine were emptied. They slow reads down until it is flushed, so that begins now."""
+        """Record that engine spans were cleared, and start a flush, because their range tombstones slow down reads."""
         self._emptied += spans
         self._begin()
 
     def installed(self) -> None:
-        """Note that another node's files have taken the engine's place. They hold what that node had not compacted."""
+        """Record that a snapshot has replaced the engine. Its files include whatever the sender had not compacted."""
         self._looked = False
         self.cleared(self._machine.outside)
 
@@ -117,7 +118,7 @@ class Compactor:
             self._task = spawn(self._run(), name=f"tidy-{self._machine.id}")
 
     def removed(self, keys: Sequence[bytes]) -> None:
-        """Note that these keys of the engine, all of one kind, were removed."""
+        """Record that these engine keys, all of one kind, were removed."""
         kind = keys[0][:1]
         low, high = self._removed_spans.get(kind, (keys[0], keys[0]))
         self._removed += len(keys)
@@ -126,7 +127,7 @@ class Compactor:
         self._removed_spans[kind] = min(low, *keys), max(high, *keys)
 
     async def tick(self, *, lacks_space: bool) -> None:
-        """Ask for the compactions that are due by now. Raises DatabaseError."""
+        """Schedule the compactions that are due. Raises DatabaseError."""
         if not self._looked:
             self._looked = True
             await self._recall()
@@ -141,7 +142,7 @@ class Compactor:
         much = worthwhile and 2 * self._removed > figure("keys_estimate")
         if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
             return
-        if much and collected and not lacks_space:  # the intents of deletions have no values, and were not counted
+        if much and collected and not lacks_space:  # intents of deletions have no values, so they were not counted
             self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
         cheap = ended and worthwhile and size <= BYTES_A_KEY * self._removed
         if much or cheap or lacks_space:
@@ -152,13 +153,13 @@ class Compactor:
             self._begin()
 
     async def _recall(self) -> None:
-        """Count what was removed before this engine was opened."""
+        """Recover the counts of what was removed before this engine was opened."""
         engine = self._machine.engine
         found = await self._blocking.run(engine.removals)
         self.want(await self._blocking.run(engine.dead_spans))
         self.cleared(found.spans)
         if found.keys:
-            self._removed = max(self._removed, found.keys)  # the files may have some that the log has brought again
+            self._removed = max(self._removed, found.keys)  # Log replay may have counted some of the same keys again.
             self._unjudged = self._removed
             low, high = self._removed_spans.get(_VERSIONS, found.around_keys)
             self._removed_spans[_VERSIONS] = min(low, found.around_keys[0]), max(high, found.around_keys[1])
@@ -196,12 +197,12 @@ class Compactor:
         try:
             await self._blocking.run(partial(self._machine.engine.compact, *span))
         except OSError, DatabaseError:
-            self._wanted.append(span)  # another one may need less room, and make some
+            self._wanted.append(span)  # try another span first: it may need less space, and free some
             raise
 
     async def _find_dense(self) -> None:
         files = await self._blocking.run(self._machine.engine.data_files)
-        if self._wants_dense:  # else `stop` has come between
+        if self._wants_dense:  # false if `stop` was called meanwhile
             spans, count = self._sample.take_dense(files, BYTES_A_KEY)
             self._wants_dense, self._unjudged, self._removed = False, 0, max(0, self._removed - count)
             self.want(spans)
@@ -209,7 +210,7 @@ class Compactor:
     async def _count_emptied(self) -> None:
         emptied, spans = self._emptied, list(self._emptied)
         sizes = await self._blocking.run(partial(self._machine.engine.dead_bytes, spans))
-        if emptied is not self._emptied:  # `stop` has come between
+        if emptied is not self._emptied:  # `stop` was called meanwhile
             return
         del emptied[: len(spans)]
         self._dead.update({span: size for span, size in zip(spans, sizes, strict=True) if size})
@@ -221,9 +222,9 @@ class Compactor:
         self.want(dead)
 
     async def stop(self) -> None:
-        """Begin no further compaction, and return when the one under way has ended."""
+        """Cancel the scheduled compactions, and wait for the running one to finish."""
         task, self._wanted, self._emptied, self._dead = self._task, [], [], {}
-        self._looked = self._wants_dense = False  # another engine may follow
+        self._looked = self._wants_dense = False  # the engine may be replaced next
         while task is not None and not task.done():
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)
@@ -231,6 +232,6 @@ class Compactor:
                 await cancel_all([task])
 
     def kill(self) -> None:
-        """Stop at once."""
+        """Stop immediately."""
         if self._task is not None:
             self._task.cancel()

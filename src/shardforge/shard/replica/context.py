@@ -1,4 +1,4 @@
-"""The shared services of a node's replicas: clock, threads, network, configuration, and who is told of changes."""
+"""Defines what a node's replicas share: clock, threads, network, configuration and change callbacks."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ class ReplicaOptions(NamedTuple):
     flush_entries: int = 10_000
     log_entries_max: int = 100_000
     cache_bytes: int = 16 * 1024 * 1024
-    """The cache size of all replicas of a node together."""
+    """The total cache size for all replicas of a node."""
     timing: Timing = Timing(25, 18, 2)
     piece_bytes: int = PIECE_BYTES
     """The approximate size of the pieces in which a snapshot is sent."""
     snapshot_rate: float = 64 * 1024 * 1024
-    """The bytes of snapshots that a node fetches in a second, for all its replicas together."""
+    """The rate limit, in bytes per second, for all snapshots that a node fetches."""
     scrub_rate: float = 0
-    """The bytes that are read in a second to find damage. With 0, everything is read once a week."""
+    """The scrub's read rate in bytes per second. If 0, everything is read once a week."""
     check_cache: Callable[[NewestCache, Engine, list[bytes]], None] | None = None
-    """The simulator's check after each batch. It gets the keys that the batch has written."""
+    """A consistency check that the simulator runs after each batch, with the keys that the batch wrote."""
 
 
 class LogCounters:
@@ -56,7 +56,7 @@ class LogCounters:
         self.syncs = 0
         self.sync_ns = 0
         self.longest_sync_ns = 0
-        """By how much the slowest sync was overdue, since `Host.take_longest_sync_ns` was last called."""
+        """The most by which a sync was overdue since the last call of `Host.take_longest_sync_ns`."""
 
 
 class ReplicaContext(NamedTuple):
@@ -72,19 +72,19 @@ class ReplicaContext(NamedTuple):
     randomness: random.Random
     on_failure: Callable[[Replica, Exception], None]
     on_change: Callable[[Replica], None]
-    """This is called when a replica begins or ceases to serve, or learns of another leader or other members."""
+    """Called when a replica starts or stops serving, or learns of a new leader or new members."""
     on_split: Callable[[Replica, ShardDescriptor, Forked | None, int | None], None]
-    """This is called between two entries, when a replica has been split.
+    """Called between two entries when a replica has been split.
 
-    It gets the parent, the child's descriptor, and the child's files if they are new. If the child leads from its
-    beginning, the last argument is the time of the split by the monotonic clock.
+    The arguments are the parent, the child's descriptor, and the child's files if they are new. If the child starts out
+    as leader, the last argument is the time of the split on the monotonic clock.
     """
     on_merge: Callable[[Replica], None]
-    """This is called between two entries, when a replica's shard has absorbed another one."""
+    """Called between two entries when a replica's shard has absorbed another shard."""
     keeps_logs: Callable[[], bool]
-    """Returns whether logs must not be cut, because the child of a split may not be on a majority yet.
+    """Returns whether logs must not be truncated, because the child of a split may not exist on a majority yet.
 
-    The other nodes make the child by applying the split from the parent's log.
+    The other nodes create the child by applying the split from the parent's log.
     """
     disk: NodeSpace
     cache_memory: CacheMemory

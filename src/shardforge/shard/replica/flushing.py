@@ -1,9 +1,10 @@
-"""Decides when a replica's engine is flushed, and how much of its log is kept behind the flush.
+"""Decides when to flush a replica's engine, and how much of its log to keep afterwards.
 
-A commit waits only for the sync of the log. A flush of the engine shortens the next start's replay, and lets the log be
-cut.
+A commit waits only for the log sync. Flushing the engine shortens the replay at the next start, and allows the log to
+be truncated.
 
-Invariant: the log is cut only behind what the engine has on disk. The pump does it, as the log has one user at a time.
+Invariant: the log is truncated only up to what the engine has on disk. The replica's main loop (the pump) performs the
+truncation, because the log allows only one user at a time.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ from shardforge.storage.files import is_full
 from shardforge.storage.space import file_size
 
 CLEARED_BYTES = 1 << 20
-"""A flush is due this many logged bytes after a span was emptied. Until then, key lookups cost more."""
+"""After a span is cleared, a flush is due once this many bytes are logged. Key lookups are slower until then."""
 LOG_FLUSHES = 4
-"""A log is cut when it holds the bytes of this many flushes."""
+"""The log is truncated when it holds this many flushes' worth of bytes."""
 CATCH_UP_FLUSHES = 16
-"""A log grows up to the bytes of this many flushes for a member that catches up from a snapshot."""
+"""The log may grow to this many flushes' worth of bytes while a member catches up from a snapshot."""
 CATCH_UP_DISK_SHARE = 4
-"""The copy of a large shard takes long. So its log may grow to the shard's size, within a quarter of the free disk."""
+"""A large shard takes long to copy, so its log may grow to the shard's size, up to a quarter of the free space."""
 AGAIN_NS = 1_000_000_000
-"""How long after a flush that found no room another one begins."""
+"""The delay before retrying a flush that ran out of disk space."""
 
 
 class Flusher:
-    """The flushes of one replica: one at a time, on a thread."""
+    """Runs one replica's flushes, one at a time, on a thread."""
 
     def __init__(
         self,
@@ -48,7 +49,7 @@ class Flusher:
         cut: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        """`cut` is called when a cut is due."""
+        """`cut` is called when the log should be truncated."""
         self._machine = machine
         self._options = context.options
         self._blocking = context.blocking
@@ -70,11 +71,11 @@ class Flusher:
         self._bytes += size
 
     def installed(self) -> None:
-        """Note that the engine was replaced by one that has everything on disk."""
+        """Record that the engine was replaced by one that is fully flushed."""
         self._flushed = self._machine.applied
 
     def begin_if_due(self) -> None:
-        """Begin a flush in the background, if enough was applied since the last one."""
+        """Start a background flush if enough has been applied since the last one."""
         machine = self._machine
         due = (
             machine.applied - self._flushed >= self._options.flush_entries
@@ -85,9 +86,9 @@ class Flusher:
             self._task = spawn(self.flush(), name=f"flush-{machine.id}")
 
     async def flush(self, *, shrink: bool = False) -> None:
-        """Flush all that is applied, and have the log cut behind it if the log is long.
+        """Flush everything that is applied, and schedule a truncation of the log if it is long.
 
-        With `shrink`, a short log is cut too, and nothing is kept for other members.
+        With `shrink`, a short log is truncated too, and no entries are kept for other members.
         """
         machine = self._machine
         applied = machine.applied
@@ -99,7 +100,7 @@ class Flusher:
         except (OSError, DatabaseError) as error:
             self.failed(error)
             if not (shrink and lacks_room(error)):
-                return  # else what earlier flushes have covered makes room for the next one
+                return  # otherwise truncate what earlier flushes covered, to make room for the next one
         try:
             await self._cut_behind(self._flushed, shrink=shrink)
         except (OSError, DatabaseError) as error:
@@ -115,7 +116,7 @@ class Flusher:
             return
         cut_to = flushed
         if not shrink and not self._group.alone:
-            # Members that lag a little are sent entries, not the whole state.
+            # Keep some entries, so that members that lag slightly do not need a snapshot.
             cut_to -= min(options.flush_entries, kept // 2)
             if log.size <= self._catch_up_bytes():
                 cut_to = self._group.spare_for_snapshots(cut_to)
@@ -129,13 +130,13 @@ class Flusher:
 
     @property
     def _flush_bytes(self) -> int:
-        """The number of logged bytes after which the engine is flushed, however few the entries are."""
+        """The number of logged bytes that triggers a flush, regardless of the number of entries."""
         return file_size(self._disk.space.total)
 
     async def _copy_catalog(self, since: int, *, shrink: bool) -> None:
-        """On a lone node, write a copy of the catalog from which the cut log can continue.
+        """On a single node, write a backup copy of the catalog from which the truncated log can be replayed.
 
-        If the disk is full and the log is to shrink, the copy is left out, because the space matters more.
+        If the disk is full and `shrink` is set, the copy is skipped, because freeing space matters more.
         """
         machine = self._machine
         if machine.id != META_SHARD or since <= FIRST or not self._group.alone:
@@ -147,29 +148,29 @@ class Flusher:
                 raise
 
     def failed(self, error: OSError | DatabaseError) -> None:
-        """Act on a failed flush or compaction. Nothing is lost, because the log has all that was not written.
+        """Handle a failed flush or compaction. Nothing is lost, because the log has everything that was not written.
 
-        A full disk is tried again later, and damage is left to the repair. Any other error stops the replica.
+        A disk-full error is retried later, and corruption is left to the repair. Any other error stops the replica.
         """
         if lacks_room(error):
             self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
         elif isinstance(error, DamageError | EngineClosedError):
-            return  # the next entry needs another engine, or there is one already
+            return  # the next entry triggers an engine replacement, or one has happened
         elif isinstance(error, DatabaseError):
             self._stop(error)
         else:
             self._stop(EngineError(f"could not write data: {error.strerror}"))
 
     def take_cut(self) -> int:
-        """Return the index up to which the log is to be cut now, or 0 if no cut is due."""
+        """Return the index up to which the log should be truncated now, or 0 if no truncation is due."""
         cut_to, self._cut_to = self._cut_to, 0
         return cut_to
 
     async def wait_until_idle(self) -> None:
-        """Return when no flush is under way."""
+        """Wait until no flush is running."""
         await finished([self._task])
 
     def kill(self) -> None:
-        """Stop at once."""
+        """Stop immediately."""
         if self._task is not None:
             self._task.cancel()

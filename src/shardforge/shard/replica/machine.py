@@ -1,7 +1,8 @@
-"""The state machine of a replica: its engine, and what is kept in memory about the engine's contents.
+"""Implements a replica's state machine: its engine, and the in-memory state derived from the engine's contents.
 
-Committed entries are applied in order. Each is written as one batch, together with its index. Between two entries the
-state can be pinned, so that another node can pull it piece by piece (`shard/snapshot/`).
+Committed entries are applied in order. Each is written as one batch, together with its index. Between two entries, the
+state can be pinned so that another node can fetch it as a snapshot (`shard/snapshot/`).
+
 Invariant: each entry is applied once, and only an entry or a whole snapshot changes the engine.
 """
 
@@ -47,15 +48,15 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
 
 STEP_BYTES = limits.declare(__name__, "STEP_BYTES", 4 << 20, small=1000)
-"""This many bytes are written to the engine at once."""
+"""The maximum number of bytes that are written to the engine in one step."""
 RUN_BYTES = limits.declare(__name__, "RUN_BYTES", 32 * 1024, small=300)
-"""A follower applies small entries together, up to this many bytes."""
+"""A follower applies small entries in one batch, up to this many bytes."""
 WRITE_BYTES = 64
-"""What a write costs a mirror besides its value. Deletions and most index entries have none."""
+"""A mirror's overhead per write, in addition to the value. Deletions and most index entries have no value."""
 STOPPED_SECONDS = 0.005
-"""While the engine slows writes down or stops them, it is asked again at this interval."""
+"""The polling interval while the engine is throttling or stalling writes."""
 DEAD_SHARE_MAX = 0.75
-"""Files are not sent while more than this part of them belongs to other shards, as it may just after some splits."""
+"""A snapshot is not sent as files if more than this fraction belongs to other shards, as it can after splits."""
 
 _LAST: Final = object()
 
@@ -64,19 +65,19 @@ type Opened = tuple[Engine, ShardLog]
 
 
 class WriteWatcher:
-    """Somebody who keeps other processes informed of a replica's writes."""
+    """An observer that publishes a replica's writes to other processes."""
 
     @abstractmethod
     def writing(self, index: int, application: Application, size: int) -> None:
-        """The entries up to `index` are about to be written in `size` bytes."""
+        """Called before the entries up to `index` are written as a batch of `size` bytes."""
 
     @abstractmethod
     def written(self, index: int) -> None:
-        """The engine has taken them."""
+        """Called after the engine has written the entries up to `index`."""
 
     @abstractmethod
     def end(self) -> None:
-        """The engine is about to change in a way that keys do not describe."""
+        """Called before the engine changes in a way that a list of keys cannot describe."""
 
 
 class StateMachine:
@@ -91,42 +92,42 @@ class StateMachine:
         self.state = NOTHING_APPLIED
         """The last entry applied."""
         self.cleared = 0
-        """The number of applied entries that have emptied spans."""
+        """The number of applied entries that have cleared spans."""
         self._promised = 0
-        """The size of the intents' values, which are written once more when they are resolved."""
+        """The total size of the intents' values, which will be written again when they are resolved."""
         self.files = files
         self._cache_memory = context.cache_memory
         self._check_cache = context.options.check_cache
         self._clock = context.clock
         self._blocking = context.blocking
         self._released = False
-        """Whether engine and log are closed. A replica that cannot be opened again is still asked for metrics."""
+        """Whether the engine and the log are closed. A replica that cannot be reopened is still asked for metrics."""
         self.installing = False
-        """Whether another node's state is replacing the engine. Nobody may read the engine meanwhile."""
+        """Whether a snapshot is replacing the engine. The engine must not be read meanwhile."""
         self.writing_in_steps = False
         """Whether a thread is writing an entry, so that the engine may be ahead of `applied`."""
         self.watcher: WriteWatcher | None = None
         self.merge_copy: MergeCopy | None = None
-        """It is there while the shard is being copied into its neighbour."""
+        """Set while the shard is being copied into its neighbour for a merge."""
         self.room = Room(context.clock, context.blocking, context.disk)
         self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
         self.pauses: list[asyncio.Future[None]] = []
-        """The next entry is applied only when these are done."""
+        """The next entry is not applied until these futures are done."""
         self.engine, self.log = opened
         self.notes = ChangeNotes(self.engine)
         self._stamped_term = 0
-        """The term whose first version is noted in the engine, so that its further batches need not look."""
+        """The term whose first version is already recorded (`state/terms.py`), so later batches skip that check."""
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
-        """Whether the shard refuses writes, because it is about to be merged into its neighbour."""
+        """Whether the shard rejects writes, because it is about to be merged into its neighbour."""
         self.gc_threshold = mvcc.gc_threshold(self.engine)
         """A reader below this timestamp may miss removed versions, including those of dropped tables."""
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
-        """A copy of `ledger.collected`. Each read looks at it, and compiled code reaches this field faster."""
+        """A copy of `ledger.collected`. Every read checks it, and compiled code accesses this field faster."""
         self.dirt: Dirt = dirt_of(self.engine)
-        """Where the shard may hold garbage."""
+        """The key prefixes under which the shard may contain garbage."""
 
     @property
     def applied(self) -> int:
@@ -140,12 +141,12 @@ class StateMachine:
 
     @property
     def damage(self) -> DamageError | None:
-        """The damage that was found in the replica's files, if any."""
+        """The corruption that was found in the replica's files, if any."""
         return self.engine.damage or self.log.damage or self.files.damage
 
     @property
     def unwritten_bytes(self) -> int:
-        """The bytes that the replica has accepted, and still has to write to the disk."""
+        """The number of bytes that the replica has accepted but not yet written to disk."""
         return self.figure("memtable_bytes") + self._promised
 
     def statistics(self) -> dict[str, int]:
@@ -153,11 +154,11 @@ class StateMachine:
         return {} if self.installing or self._released else self.engine.statistics()
 
     def figure(self, name: str) -> int:
-        """Return one of those metrics, or 0."""
+        """Return one of the engine's metrics, or 0 while it is being replaced or is closed."""
         return 0 if self.installing or self._released else self.engine.figure(name)
 
     def checks(self) -> Iterator[Check]:
-        """Yield checks that together read all of the replica's files."""
+        """Yield integrity checks that together read all of the replica's files."""
         yield from self.files.checks()
         yield from self.log.checks()
         if not self.installing:
@@ -166,25 +167,25 @@ class StateMachine:
     # ---- applying --------------------------------------------------------------------------------
 
     def application(self, term: int) -> Application:
-        """Begin the batch for an entry of a term."""
+        """Start the batch for an entry of the given term."""
         return Application(
             self.engine, term, self.prepared, self.descriptor, self.state, sealed=self.sealed, dirt=self.dirt
         )
 
     async def wait_for_engine(self, size: int) -> None:
-        """Wait until the engine can take `size` bytes at once. Otherwise its write would block the event loop."""
+        """Wait until the engine can accept `size` bytes without stalling, which would block the event loop."""
         owed = float(size)
         while (rate := self.engine.write_rate()) != math.inf:
             if rate and rate * STOPPED_SECONDS >= owed:
                 await self._clock.sleep(owed / rate)
                 return
-            await self.room.wait(STOPPED_SECONDS)  # the wait is short, because the rate may soon rise
+            await self.room.wait(STOPPED_SECONDS)  # sleep only briefly, because the rate may soon rise
             owed -= rate * STOPPED_SECONDS
 
     async def link_files(self, term: int, commands: Iterable[Command]) -> None:
         """Link the files that these commands ingest into the engine, on a thread, before the commands are applied.
 
-        After a crash between the two steps the files are linked again, which changes nothing.
+        After a crash between the two steps the files are linked again, which is idempotent.
         """
         application = self.application(term)
         for command in commands:
@@ -206,15 +207,16 @@ class StateMachine:
     async def carry_out_in_steps(
         self, application: Application, index: int, commands: Sequence[Command]
     ) -> list[Outcome]:
-        """Do what `carry_out` does, but let other tasks run. A large batch is written on a thread, in steps."""
+        """Like `carry_out`, but may yield. A large batch is written on a thread, in steps."""
         if assembles(commands) or self.engine.has_large_values:  # a Resolve may read a large intent
             outcomes = await run_preemptible(self._compute, application, index, commands)
         else:
             outcomes = self._compute(application, index, commands)
         writes = self._batch(application, index)
         self._announce(application, index, writes)
-        if application.has_pieces or _is_large(writes):  # a piece is synced
-            # Readers run before `_written`. One that finds an intent gone must find its version, so it asks the engine.
+        if application.has_pieces or _is_large(writes):  # writing a piece involves a sync
+            # Readers run before `_written`. If an intent is gone they must find its version, so make them read the
+            # engine.
             self.cache.forget(application.keys)
             for versions in application.versions:
                 self.gaps.wrote(versions.writes)
@@ -231,13 +233,13 @@ class StateMachine:
         return outcomes
 
     def ordinary_run(self, entries: Sequence[Entry], start: int, proposals: Proposals) -> list[Sequence[Command]]:
-        """Return the commands of the ordinary entries from `start` on that can share one batch, which needs no task.
+        """Return the commands of the consecutive entries from `start` that can be applied synchronously in one batch.
 
-        A larger entry has a batch of its own, and so has one that was proposed here.
-        One that somebody awaits ends its batch.
+        A large entry, or one that was proposed on this replica, gets its own batch. An entry with a `when_applied`
+        callback ends its batch.
         """
         run: list[Sequence[Command]] = []
-        if self.engine.has_large_values:  # a Resolve may take long to read its intent
+        if self.engine.has_large_values:  # a Resolve may be slow to read a large intent
             return run
         size = 0
         for place in range(start, len(entries)):
@@ -246,7 +248,7 @@ class StateMachine:
             own = proposals.at(entry.index) is not None
             if size > (RUN_BYTES if run else STEP_BYTES) or entry.kind is not EntryKind.NORMAL or (own and run):
                 break
-            if entry.term != entries[start].term:  # all replicas have to note the same end of a term
+            if entry.term != entries[start].term:  # all replicas must record the same end for each term
                 break
             commands = proposals.commands_of(entry)
             if not are_ordinary(commands):
@@ -288,7 +290,7 @@ class StateMachine:
         return outcomes
 
     def _batch(self, application: Application, index: int) -> Batch:
-        """Return the finished batch, with the notes of its changed keys and of its term."""
+        """Return the finished batch, including the change notes for its keys and the record of its term."""
         writes = application.finish(index)
         for write in self.notes.writes(application.keys, application.newest, application.stretches):
             writes.insert(1, write)  # before any large value, as `finish` explains
@@ -299,7 +301,7 @@ class StateMachine:
         return writes
 
     def _announce(self, application: Application, index: int, writes: Batch) -> None:
-        """Tell the watcher of a batch before the engine takes it. So no mirror can get what it has not heard of."""
+        """Notify the watcher of a batch before it is written, so that no mirror sees a write that was not announced."""
         if self.watcher is None:
             return
         if application.files or application.merged or application.divided is not None:
@@ -318,7 +320,7 @@ class StateMachine:
             self.merge_copy.fail("its replica was replaced")
 
     def _written(self, application: Application, index: int) -> None:
-        """Bring the memory up to date with a batch that the engine has just taken."""
+        """Update the in-memory state after the engine has written a batch."""
         if self.watcher is not None:
             self.watcher.written(index)
         self.notes.written()
@@ -341,15 +343,15 @@ class StateMachine:
         if application.merged:
             assert application.shard is not None, "it grew"
             self.descriptor = application.shard
-            self.cache.clear()  # it may hold outdated rows from a time when the shard had these keys before
+            self.cache.clear()  # it may have stale rows from an earlier time when the shard owned these keys
             self.gaps.clear()
-        if application.files:  # cache and gaps may have noted that the files' keys have no rows
+        if application.files:  # the caches may have recorded that the files' keys have no rows
             self.cache.clear()
             self.gaps.clear()
         for versions in application.versions:
             self.gaps.wrote(versions.writes)
             self.cache.wrote(versions, adds=not application.is_bulk)
-        if application.purged:  # a standby's comparison may bring a dropped table's number back
+        if application.purged:  # a standby's comparison may reuse a dropped table's number
             self.cache.forget(application.purged)
         for account in application.purged_accounts:
             self.cache.forget_account(account)
@@ -363,7 +365,7 @@ class StateMachine:
                 seen()
 
     def when_applied(self, index: int, seen: Callable[[], None]) -> bool:
-        """Have `seen` called between entry `index` and the next one. Return False if the entry is applied already.
+        """Call `seen` between entry `index` and the next one. Return False if the entry is already applied.
 
         If a snapshot skips the entry, `seen` is never called.
         """
@@ -373,18 +375,18 @@ class StateMachine:
         return True
 
     def pause_until(self, done: asyncio.Future[None]) -> None:
-        """Keep the engine as it is for a moment. Only what `when_applied` calls may ask for that."""
+        """Delay the next entry until `done` completes. Only a `when_applied` callback may call this."""
         self.pauses.append(done)
 
     async def sit_out_pauses(self) -> None:
-        """Return when the next entry may be applied."""
+        """Wait until the next entry may be applied."""
         await asyncio.wait(self.pauses)
         self.pauses = []
 
     # ---- the state as a whole --------------------------------------------------------------------
 
     def pin_state(self) -> bytes:
-        """Keep the present state for another node, and return the number by which that node pulls it."""
+        """Pin the current state for another node, and return the id with which that node fetches it."""
         exporter = None if self.writing_in_steps else partial(self._export, self.cleared)
         return str(self.pins.pin(self.engine, self._clock.monotonic_ns() / 1e9, exporter)).encode()
 
@@ -393,10 +395,10 @@ class StateMachine:
         return None if self.writing_in_steps else self.pin_state()
 
     async def _export(self, cleared: int, kind: str) -> Export | None:
-        """Make files of the present state, while entries go on being applied. Return None where pairs serve better.
+        """Export the current state as files while entries continue to be applied. Return None to send pairs instead.
 
-        `cleared` is that counter at the time of the pin. An entry empties its spans before its batch is written, and
-        files of the moment between would lack rows, such as those of a split's child.
+        `cleared` is the value of `self.cleared` when the state was pinned. An entry clears its spans before its batch
+        is written, and files exported between the two would lack rows, such as those of a split's child.
         """
         engine = self.engine
         if kind != self.files.kind or self.installing or self.damage is not None:
@@ -411,18 +413,18 @@ class StateMachine:
 
     @property
     def outside(self) -> list[Bounds]:
-        """The engine's spans of the versions of other shards. Its files hold some from a split until a compaction."""
+        """The engine spans of versions outside this shard. After a split, the files contain some until compaction."""
         span = self.descriptor.span
         return [mvcc.versions_of(start, end) for start, end in ((b"", span.start), (span.end, b"\xff")) if start < end]
 
     def exchange(self, other: Engine) -> None:
-        """Go on with the contents of another engine, which gets the present ones. Readers notice nothing."""
+        """Swap the contents of the engine with those of `other`, transparently to readers."""
         self._leave_engine()
         self.engine.exchange(other)
         self.notes = ChangeNotes(self.engine)
 
     def forget_engine(self) -> None:
-        """Drop what was cached of an engine that has been replaced, and read the new engine's horizons."""
+        """Invalidate everything cached from a replaced engine, and reload the GC state from the new one."""
         self._leave_engine()
         self.cache.clear()
         self.gaps.clear()
@@ -433,7 +435,7 @@ class StateMachine:
         self.dirt = dirt_of(self.engine)
 
     async def install(self, staged: Engine, index: int) -> None:
-        """Put another node's state, as of entry `index`, in the engine's place."""
+        """Replace the engine with another node's state as of entry `index`."""
         self._leave_engine()
         self.pins.close()
         old, log = self.engine, self.log
@@ -451,17 +453,17 @@ class StateMachine:
         self._moments = {at: seen for at, seen in self._moments.items() if at > index}
 
     def record(self, replicas: Collection[int]) -> None:
-        """Write the shard's span and members into the file that describes the replica.
+        """Write the shard's span and members to the replica's metadata file.
 
-        The engine is flushed first, because a start trusts that file if the engine has no description of its own.
+        The engine is flushed first, because startup trusts that file if the engine has no description of its own.
         """
         self.engine.flush()
         self.files.record(self.descriptor, tuple(NodeId(node) for node in sorted(replicas)))
 
     def close_log(self) -> None:
-        """Close the log. A new shard's is synced first, because the engine's close may store its first state."""
+        """Close the log. A new shard's log is synced first, as closing the engine may persist its first state."""
         if self.log.last_index == FIRST:
-            with suppress(StorageError):  # the disk refuses that state too
+            with suppress(StorageError):  # the disk will reject the engine's state too
                 self.log.sync()
         self.log.close()
 

@@ -1,8 +1,9 @@
-"""A replica's part in its shard's Raft group: what it knows of the group, and what it says and hears there.
+"""Implements a replica's membership in its shard's Raft group: the group's state, and messaging with its members.
 
-`GroupMember` passes ticks, messages and snapshots to the Raft core. What the core then wants stored or applied is left
-to the replica's pump (`replica`).
-Invariant: the core is told of a snapshot only when the snapshot's state has been fetched.
+`GroupMember` passes ticks, messages and snapshots to the Raft core. Storing and applying the resulting entries is left
+to the replica's main loop, the *pump* (`replica`).
+
+Invariant: the core learns of a snapshot only after the snapshot's data has been fetched.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 
 FOREVER_US = 1 << 62
-"""The end of the lease of a group's only voter."""
+"""The lease expiry time of a group's only voter."""
 
 _VOTES = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
 
 
 class GroupMember:
-    """One voter, or learner, of a shard's group."""
+    """One voter or learner of a shard's Raft group."""
 
     def __init__(
         self,
@@ -46,16 +47,16 @@ class GroupMember:
         changed: Callable[[], None],
         fail: Callable[[Exception], None],
     ) -> None:
-        """Continue from what the machine's engine and log hold. If both are empty, `voters` found the group.
+        """Resume from the machine's engine and log. If both are empty, bootstrap a new group of `voters`.
 
         `wake_pump` is called when the core may have new work, and `changed` when the members or the lease change.
         `fail` stops the replica.
         """
         self.id = machine.id
         self.failure: Exception | None = None
-        """The error that has stopped the replica. After it, the member neither sends nor takes messages."""
+        """The error that stopped the replica. Once it is set, the member neither sends nor processes messages."""
         self.asleep = False
-        """Whether the member gets no ticks, because the beats of `sleep` stand for its heartbeats."""
+        """Whether the member is not being ticked, because the combined heartbeats of `sleep` replace its own."""
         self.staging = SnapshotStager(machine.id, machine.files, context.blocking, context.fetch)
         self._machine = machine
         self._with = context
@@ -65,9 +66,9 @@ class GroupMember:
         self._fail = fail
         self._idle_index = self._idle_since_us = 0
         self._telling: asyncio.TimerHandle | None = None
-        """The timer at whose end the other members are told what is committed."""
+        """The timer that sends the commit index to the other members."""
         self._catching_up: dict[int, int] = {}
-        """The members that were sent a snapshot and still lag, each with the entry that it had at the last cut."""
+        """Members that were sent a snapshot and still lag, each with its match index at the last log truncation."""
         is_new = not machine.log.last_index
         machine.state = found(machine.engine, machine.log, voters)
         self.reader = LogReader(machine.log, membership_of(machine.engine), machine.state, machine.pin_applied_state)
@@ -83,10 +84,10 @@ class GroupMember:
         )
 
     def now_us(self) -> int:
-        """Return the time of the monotonic clock, by which the core measures leases."""
+        """Return the monotonic time, which the core uses for leases."""
         return self._clock.monotonic_ns() // 1000
 
-    # ---- what the group is doing -----------------------------------------------------------------
+    # ---- group state -----------------------------------------------------------------------------
 
     @property
     def lead(self) -> NodeId | None:
@@ -95,12 +96,12 @@ class GroupMember:
 
     @property
     def hurries(self) -> bool:
-        """Whether this replica is about to look for another leader."""
+        """Whether this replica is about to start an expedited election."""
         return self.core.hurries
 
     @property
     def role(self) -> Role:
-        """Whether this replica follows, leads, or stands for election."""
+        """Whether this replica is a follower, a candidate or the leader."""
         return self.core.raft.role
 
     @property
@@ -120,7 +121,7 @@ class GroupMember:
 
     @property
     def changing_members(self) -> bool:
-        """Whether a membership change may be under way, so that none can be proposed."""
+        """Whether a membership change may be in progress, so that no other can be proposed."""
         raft = self.core.raft
         return raft.pending_conf_index > self._machine.applied or bool(self.members.voters_outgoing)
 
@@ -152,21 +153,21 @@ class GroupMember:
 
     @property
     def only_copy(self) -> bool:
-        """Whether no other node has the shard."""
+        """Whether the shard has no other replica."""
         return len(self.nodes) <= 1
 
     @property
     def has_applied_own_term(self) -> bool:
-        """Whether an entry of the present term is applied here."""
+        """Whether this replica has applied an entry of the current term."""
         return self._machine.state.term == self.term
 
     def followers(self) -> dict[NodeId, int]:
-        """Return the newest entry that each member has acknowledged. Only the leader knows this."""
+        """Return each member's match index. This is meaningful only on the leader."""
         progress = self.core.raft.tracker.progress
         return {NodeId(node): known.match for node, known in progress.items()}
 
     def lease_until_us(self, now_us: int) -> int:
-        """Return the time until which no other member can begin to lead, by the monotonic clock."""
+        """Return the monotonic time until which no other member can become leader."""
         if self.alone:
             return FOREVER_US
         if self.asleep and self.core.is_leader:
@@ -177,22 +178,22 @@ class GroupMember:
 
     @property
     def raft(self) -> Raft:
-        """The core's state, for the rules of sleep."""
+        """The core's state, for use by the sleep rules."""
         return self.core.raft
 
     def idle_us(self, now_us: int) -> int:
-        """Return for how long the calls of this method have found the member awake, and its log unchanged."""
+        """Return how long the member has been awake with an unchanged log, as observed by calls to this method."""
         if self._idle_index != self.last_index:
             self._idle_index, self._idle_since_us = self.last_index, now_us
         return now_us - self._idle_since_us
 
     def rouse(self) -> None:
-        """End the member's sleep. Call this before anything that may change the core's state."""
+        """Wake the member. Call this before anything that may change the core's state."""
         if self.asleep:
             self._idle_index = 0
             self._with.sleep.wake(self)
 
-    # ---- what comes from outside -----------------------------------------------------------------
+    # ---- ticks and messages ----------------------------------------------------------------------
 
     def tick(self) -> bool:
         """Pass a tick to the core. Return whether the core has work for the pump."""
@@ -204,14 +205,14 @@ class GroupMember:
         return node.has_ready()
 
     def lose(self, node: NodeId) -> None:
-        """Suspect the leader if it is on a node whose connection has just broken. Its process may have ended."""
+        """Suspect the leader if the connection to its node just broke. Its process may have exited."""
         if self.failure is None and self.lead == node and not self.asleep:
             self.core.suspect_leader()
 
     def step(self, message: Message) -> bool:
         """Pass another member's message to the core. Return whether the core has work for the pump.
 
-        A message that announces a snapshot is held back until the snapshot's state has been fetched.
+        A message that announces a snapshot is deferred until the snapshot's data has been fetched.
         """
         if self.failure is not None:
             return False
@@ -221,8 +222,8 @@ class GroupMember:
             self._begin_fetch(message)
             return False
         if message.kind in _VOTES and not self.members.voters:
-            # A replica without state does not vote. It may have been a voter that was removed and made again, and a
-            # former member that missed the removal must not win by its vote. A real voter gets its state first.
+            # A replica without state does not vote. It may be a voter that was removed and recreated, and a former
+            # member that missed the removal must not win with its vote. A real voter receives its state first.
             return False
         if message.kind is MessageKind.HEARTBEAT and message.term >= self.term and 0 < self.last_index < message.commit:
             # A heartbeat's commit index never exceeds what this replica has acknowledged.
@@ -234,25 +235,25 @@ class GroupMember:
         return self.core.has_ready()
 
     def _send_now(self) -> None:
-        """Send the messages that rest on no write, such as heartbeats. The pump may be waiting for the disk."""
+        """Send the messages that depend on no write, such as heartbeats. The pump may be waiting for the disk."""
         messages = self.core.take_messages()
         if messages:
             self.send(messages)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Put messages into the next frames for the other members' nodes."""
+        """Queue messages for the next frames to the other members' nodes."""
         if any(message.kind is MessageKind.TIMEOUT_NOW for message in messages):
             self._changed()  # this message gives up the lease
         self._with.peers.add(self.id, messages)
 
     def tell_commits(self, node: int = NO_NODE) -> None:
-        """Tell one member, or all, at once what is committed, because it is about to read that or to act on it."""
+        """Send the commit index to one member or all now, because they are about to read or act on those entries."""
         if self._telling is not None and self.failure is None:
             self.core.at(self.now_us()).tell_commit(self._machine.applied, node)
             self._send_now()
 
     def tell_soon(self) -> None:
-        """Tell all members in a moment what is committed, unless the next entry tells them first."""
+        """Send the commit index to all members after a short delay, unless the next entry carries it first."""
         if self._telling is None and self.core.is_leader and len(self.core.raft.tracker.progress) > 1:
             loop = asyncio.get_running_loop()
             self._telling = loop.call_later(TOLD_EVERY_US / 1e6, self._tell, self.core.commit_index)
@@ -266,31 +267,34 @@ class GroupMember:
                 self.tell_soon()
 
     def stop(self, error: Exception) -> None:
-        """Take no further part in the group."""
+        """Stop participating in the group."""
         self.rouse()
         self.failure = error
         if self._telling is not None:
             self._telling.cancel()
             self._telling = None
 
-    # ---- who belongs, and who leads --------------------------------------------------------------
+    # ---- membership and leadership ---------------------------------------------------------------
 
     def change_members(self, change: ConfChange) -> bool:
-        """Propose a change of members, and return whether the core took it. `members` shows when it is in force."""
+        """Propose a membership change, and return whether the core accepted it.
+
+        `members` changes once it is applied.
+        """
         self.rouse()
         accepted = self.failure is None and bool(self.core.propose_conf_change(change))
         self._wake_pump()
         return accepted
 
     def hand_over(self, to: NodeId) -> None:
-        """Ask the group's leader, here or elsewhere, to hand over to a node as soon as that node has caught up."""
+        """Ask the group's leader, local or remote, to transfer leadership to a node once that node has caught up."""
         self.rouse()
         self.core.at(self.now_us()).transfer_leader(to)
         self._send_now()
         self._wake_pump()
 
     def resign(self) -> None:
-        """If this member leads, hand over to the voter that has most of the log. A sick node is the last choice."""
+        """If this member is the leader, transfer leadership to the most up-to-date voter, preferring healthy nodes."""
         followers, sick = self.followers(), self._with.surroundings.sick
         voters = [node for node in self.members.voters if node != self._with.node]
         if self.is_leader and voters:
@@ -300,7 +304,7 @@ class GroupMember:
             self._send_now()
 
     def apply_members(self, application: Application, entry: Entry) -> None:
-        """Put a committed change of members into force, and add the new members to the entry's batch."""
+        """Apply a committed membership change, and add the new membership to the entry's batch."""
         members = self.core.apply_conf_change(entry)
         self.reader.members = members
         application.batch.append(mvcc.put_membership(encode_membership(members)))
@@ -309,19 +313,20 @@ class GroupMember:
     # ---- snapshots -------------------------------------------------------------------------------
 
     def expire_pins(self) -> None:
-        """Release the pinned states that nobody pulls.
+        """Release the pinned snapshots that are no longer being fetched.
 
-        The core is told that the snapshots of members that pull nothing have failed, so it probes these members again.
+        The snapshots of members that are not fetching are reported to the core as failed, so that it probes those
+        members again.
         """
         if self._machine.pins.expire(self._clock.monotonic_ns() / 1e9) and self.core.is_leader:
             for node in sorted(self.core.raft.tracker.progress.keys() - self._machine.pins.pullers()):
                 self.core.report_snapshot(node, failed=True)
 
     def spare_for_snapshots(self, cut_to: int) -> int:
-        """Return the index up to which the log may be cut, if the members that get a snapshot are to catch up.
+        """Return the index up to which the log can be truncated without stranding members that get a snapshot.
 
-        Without the entries behind its snapshot, a member would need the next one at once, and might never catch up.
-        Once it has the snapshot, it must get further between two cuts.
+        Without the entries that follow its snapshot, a member would need another snapshot immediately, and might never
+        catch up. Once it has the snapshot, entries are kept only as long as it makes progress between truncations.
         """
         members = self.core.raft.tracker.progress if self.is_leader else {}
         needs = {
@@ -336,18 +341,18 @@ class GroupMember:
         assert message.snapshot is not None, "a snapshot's message names it"
         node = self.core
         if message.term < node.term or message.snapshot.index <= node.commit_index:
-            node.at(self.now_us()).step(message)  # the snapshot is outdated, and the core tells its sender so
+            node.at(self.now_us()).step(message)  # the snapshot is stale, and the core responds accordingly
             self._wake_pump()
             return
         self.staging.begin(message, message.snapshot, self._fetched)
 
     def _fetched(self, message: Message, staged: Engine) -> bool:
-        """Pass a snapshot's message to the core, now that its state is here. Return whether the core accepts it."""
+        """Pass a snapshot's message to the core, now that its data has arrived. Return whether the core accepts it."""
         if self.failure is not None:
             return False
         self.rouse()
         try:
-            if message.term >= self.term:  # the leader may have cut its log, but its state lists its last terms
+            if message.term >= self.term:  # the leader's log may be truncated, but its state lists its recent terms
                 term = term_at(staged, applied_of(staged), self.id, self.commit_index)
                 check_entry(self.raft.log, message.sender, self.commit_index, term)
             self.core.at(self.now_us()).step(message)
@@ -358,7 +363,7 @@ class GroupMember:
         return self.core.raft.log.has_snapshot
 
     async def install(self, snapshot: Snapshot) -> None:
-        """Put the fetched state in the engine's place."""
+        """Replace the engine with the fetched snapshot."""
         await self._machine.install(self.staging.take(snapshot.index), snapshot.index)
         self.reader.restored(snapshot)
         self._changed()

@@ -1,10 +1,11 @@
-"""The pages by which a shard is copied into its left neighbour, while it goes on serving.
+"""Produces the pages that copy a shard into its left neighbour for a merge, while the shard keeps serving.
 
-Each page has the next pairs of the shard's engine, and the present state of the engine's keys that batches have written
-or removed since the copy began. So it does not matter at which timestamp something was written, or what was collected.
+Each page contains the next key-value pairs of the shard's engine, plus the current state of the engine keys that were
+written or removed since the copy started. So the copy depends neither on the timestamps of writes nor on what was
+garbage-collected.
 
-Invariant: once the pages up to one that `is_complete` are stored in their order, they hold exactly the shard's pairs
-as of that page.
+Invariant: storing the pages in order, up to one that `is_complete`, reproduces exactly the shard's pairs as of that
+page.
 """
 
 from __future__ import annotations
@@ -27,23 +28,23 @@ from shardforge.storage.engine import Engine, Outline, Pair, Snapshot
 from shardforge.storage.files import off_loop
 
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=500)
-"""A page has about this much of the next pairs, and up to as much of changed ones."""
+"""A page contains about this many bytes of new pairs, and up to as many bytes of changed ones."""
 KEYS_A_PAGE: Final = 4_000
-"""It has at most so many of each, because a replica applies a page in one piece."""
+"""The maximum number of new keys, and of changed keys, in a page. A replica applies a page in one step."""
 CHANGED_MAX: Final = 200_000
-"""With more keys to send again, the writers are faster than the copy."""
+"""If more keys than this need resending, the writers are outpacing the copy, and it fails."""
 LATE_PAGES_MAX: Final = 1_000
-"""So many pages may follow the shard's last pair until one has all that has changed."""
+"""The maximum number of pages after the shard's last pair in which the copy must catch up with the changes."""
 VALUE_BYTES_MAX: Final = 8 << 20
-"""A value goes through the log in one piece."""
+"""The largest value that can be copied, because a value is logged in one piece."""
 
 
 class Page(NamedTuple):
-    """A part of the copy."""
+    """One page of the copy."""
 
     part: Absorb
     since: int
-    """The entry after which the copy began. A page with another one is of another copy."""
+    """The applied index when the copy started. A page with a different value belongs to a different copy."""
     is_complete: bool
 
 
@@ -56,7 +57,7 @@ class _Read(NamedTuple):
 
 
 class MergeCopy:
-    """The copy of one replica in one attempt to merge."""
+    """The state of copying one replica during one merge attempt."""
 
     def __init__(self, shard: ShardDescriptor, attempt: int, applied: int) -> None:
         self.attempt = attempt
@@ -71,14 +72,14 @@ class MergeCopy:
         self._reading = asyncio.Lock()
 
     def fail(self, reason: str) -> None:
-        """Give no more pages."""
+        """Abort the copy, so that all further page requests fail."""
         self._end(ConsensusError(f"shard {self._shard.id} is not merged, because {reason}", hint="Try again."))
 
     def _end(self, error: DatabaseError) -> None:
         self._failure, self._changed, self._last = self._failure or error, {}, None
 
     def note(self, application: Application) -> None:
-        """Note a batch that the engine has taken."""
+        """Record the keys and spans changed by a batch that the engine has written."""
         if application.files:
             self.fail("a load has come between")
         elif len(self._changed) > CHANGED_MAX:
@@ -96,7 +97,10 @@ class MergeCopy:
                 self._changed[part[0]] = None
 
     async def page(self, number: int, engine: Engine, blocking: Blocking) -> Page:
-        """Return the next page, or the last one again. They are numbered from 1 on. Raises DatabaseError."""
+        """Return the next page, or the previous one again on a retry.
+
+        Pages are numbered from 1. Raises DatabaseError.
+        """
         async with self._reading:
             last = self._last
             if last is not None and number == last.part.number:
@@ -110,7 +114,7 @@ class MergeCopy:
             except DatabaseError as error:
                 self._end(error)
                 raise
-            except BaseException:  # the changed keys of the page are forgotten
+            except BaseException:  # the page's changed keys are no longer tracked
                 self.fail("its copy was interrupted")
                 raise
             self._last = page
@@ -142,11 +146,11 @@ class MergeCopy:
 
 
 async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
-    """The command that clears the neighbour's span in the left shard's `engine`, but for versions of its own.
+    """Return a command that clears the neighbour's span in the left shard's `engine`, except for its own versions.
 
-    Releases up to 0.6.0 accepted a boundary that continues a key. The left shard has then stored that key's later
-    versions inside the neighbour's span. A replica that was made from a snapshot may lack them, so the command also
-    carries a page of the newest ones.
+    Releases up to 0.6.0 accepted a shard boundary that has an existing key as its prefix. The left shard then stored
+    that key's later versions inside the neighbour's span. A replica created from a snapshot may lack them, so the
+    command also carries one page of the newest ones.
     """
     at = clearing.span.start
     start, end = mvcc.versions_of(at, clearing.span.end)
@@ -165,7 +169,10 @@ async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) 
 
 
 def _read(engine: Engine, state: Snapshot, changed: list[bytes], unread: list[Bounds]) -> _Read:
-    """A snapshot would step over all removed keys behind each one. What the engine has got since is sent again."""
+    """Read one page. Changed keys are read from the live engine, and any newer write to them is sent again later.
+
+    Reading them from the snapshot would step over all the tombstones that follow each key.
+    """
     pairs: list[Pair] = []
     removed: list[bytes] = []
     size = 0

@@ -1,8 +1,8 @@
-"""In a pass, all replicas of a node that have work take their steps, and their syncs go to the threads together.
+"""Runs a node's replicas in *passes*. In a pass, every replica with work advances, and their log syncs are batched.
 
-The syncs run side by side, and their replicas go on together afterwards, so that their answers share frames too.
+The syncs run concurrently, and the replicas resume together afterwards, so that their responses share frames too.
 
-Invariant: a pass begins only from the event loop, never amid other work.
+Invariant: a pass starts only directly from the event loop, never nested in other work.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Passes:
-    """The passes of one node."""
+    """Schedules the passes of one node."""
 
     def __init__(self, blocking: Blocking) -> None:
         self._blocking = blocking
@@ -32,16 +32,16 @@ class Passes:
         self._woken[replica] = None
 
     def sync(self, replica: Replica, descriptor: int) -> None:
-        """Sync a replica's file at the end of the present pass."""
+        """Sync a replica's log file at the end of the current pass."""
         self._unsynced[descriptor] = replica
 
     def run(self) -> None:
-        """Let each woken replica take its steps, and then begin the syncs that they have asked for."""
+        """Advance each woken replica, and then start the syncs that they requested."""
         woken, self._woken = self._woken, {}
         for replica in woken:
             try:
                 replica.pump()
-            except Exception as error:  # noqa: BLE001 - a listener to its failure has failed; the others go on
+            except Exception as error:  # noqa: BLE001 - a failure listener raised; continue with the other replicas
                 asyncio.get_running_loop().call_exception_handler({"message": "a pump has failed", "exception": error})
         if self._unsynced:
             files, self._unsynced = self._unsynced, {}

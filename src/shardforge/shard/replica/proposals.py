@@ -1,6 +1,6 @@
-"""Commands on their way into a shard's log: queued while a sync is under way, then one entry together.
+"""Tracks commands proposed for a shard's log. They queue up during a sync, and then share one entry.
 
-Invariant: `done` of each proposal is called exactly once.
+Invariant: each proposal's `done` is called exactly once.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ ENTRY_BYTES_MAX = 2 * COMMAND_BYTES_MAX
 
 
 class Proposal:
-    """A command, and who is told what became of it."""
+    """A command, and the callbacks that receive its outcome."""
 
     def __init__(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
         self.command = command
         self.done = done
         self.stored = stored
-        """This is called when the leader has the entry on disk before a majority does. It may never be called."""
+        """Called when the entry is durable on the leader before it is on a majority. It may never be called."""
 
 
 class Proposed:
-    """The proposals of one entry of the log, and the term in which it was appended."""
+    """The proposals in one log entry, and the term in which it was appended."""
 
     def __init__(self, term: int, proposals: list[Proposal]) -> None:
         self.term = term
@@ -35,7 +35,7 @@ class Proposed:
 
 
 class Proposals:
-    """The proposals that are queued, deferred, or in the log and not applied."""
+    """The proposals that are queued, deferred, or logged but not yet applied."""
 
     def __init__(self) -> None:
         self.queued: list[Proposal] = []
@@ -43,13 +43,13 @@ class Proposals:
         self._logged: dict[int, Proposed] = {}
 
     def add(self, proposal: Proposal) -> None:
-        """Queue a proposal, after what was deferred."""
+        """Queue a proposal, after any deferred ones."""
         if self._deferred:
             self.undefer()
         self.queued.append(proposal)
 
     def defer(self, proposal: Proposal) -> None:
-        """Keep a proposal until the next one, or `undefer`."""
+        """Hold a proposal until the next `add` or `undefer`."""
         self._deferred.append(proposal)
 
     def undefer(self) -> bool:
@@ -60,7 +60,10 @@ class Proposals:
         return found
 
     def next(self) -> tuple[list[Proposal], int]:
-        """Return the proposals of the next entry, and their size. The size is limited, and a split stands alone."""
+        """Return the proposals for the next entry, and their size.
+
+        The size is limited, and a split gets its own entry.
+        """
         queued = self.queued
         size = 0
         for count, proposal in enumerate(queued):
@@ -72,7 +75,7 @@ class Proposals:
         return queued[:], size
 
     def refuse(self, refuses: Callable[[Command], bool]) -> bool:
-        """Refuse the queued commands that `refuses` picks, for want of room. Return whether there were any."""
+        """Reject the queued commands that match `refuses`, for lack of disk space. Return whether there were any."""
         queued, self.queued = self.queued, []
         refused: list[Proposal] = []
         for proposal in queued:
@@ -82,24 +85,24 @@ class Proposals:
         return bool(refused)
 
     def take(self, proposals: list[Proposal]) -> bool:
-        """Remove the proposals that `next` has returned from the queue. Return False if they were refused meanwhile."""
+        """Dequeue the proposals that `next` returned. Return False if they have been rejected since."""
         if not self.queued or self.queued[0] is not proposals[0]:
             return False
         del self.queued[: len(proposals)]
         return True
 
     def take_all(self) -> list[Proposal]:
-        """Remove what is queued or deferred."""
+        """Remove and return all queued and deferred proposals."""
         self.undefer()
         taken, self.queued = self.queued, []
         return taken
 
     def logged(self, index: int, proposed: Proposed) -> None:
-        """Note that the proposals have become the entry at an index."""
+        """Record that the proposals were appended as the entry at `index`."""
         self._logged[index] = proposed
 
     def stored(self, index: int, term: int) -> None:
-        """Tell the proposers that their leader has the entry at an index on its own disk."""
+        """Notify the proposers that the entry at `index` is durable on their leader."""
         proposed = self._logged.get(index)
         if proposed is not None and proposed.term == term:
             for proposal in proposed.proposals:
@@ -107,26 +110,26 @@ class Proposals:
                     proposal.stored()
 
     def at(self, index: int) -> Proposed | None:
-        """The proposals whose entry was to be at an index."""
+        """Return the proposals that were appended at `index`, or None."""
         return self._logged.get(index)
 
     def commands_of(self, entry: Entry) -> list[Command]:
-        """The commands of an entry. Those that were proposed here need not be decoded."""
+        """Return the commands of an entry. Commands that were proposed on this replica need no decoding."""
         proposed = self._logged.get(entry.index)
         if proposed is not None and proposed.term == entry.term:
             return [proposal.command for proposal in proposed.proposals]
         return decode(entry.data) if entry.data and entry.kind is EntryKind.NORMAL else []
 
     def applied(self, index: int, term: int, outcomes: Sequence[Outcome]) -> None:
-        """Tell the proposers of the entry at an index their outcomes, now that an entry of `term` is applied there."""
+        """Report the outcomes to the proposers at `index`, now that an entry of `term` has been applied there."""
         proposed = self._logged.pop(index, None)
         if proposed is not None:
             for position, proposal in enumerate(proposed.proposals):
-                # Where another term's entry took the index, ours is absent, and will stay so.
+                # If an entry of another term has this index, ours was overwritten and will never be applied.
                 proposal.done(outcomes[position] if proposed.term == term else Outcome.REFUSED)
 
     def lose(self, *, queued: bool) -> None:
-        """Tell the proposers of all logged commands that the outcome is unknown. With `queued`, tell all others too."""
+        """Report an unknown outcome for all logged commands, and with `queued` also for the queued ones."""
         lost = [proposal for proposed in self._logged.values() for proposal in proposed.proposals]
         self._logged.clear()
         if queued:

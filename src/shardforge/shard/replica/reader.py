@@ -1,7 +1,7 @@
-"""Reads of a replica's engine and row cache.
+"""Reads rows from a replica's engine and row cache.
 
-Invariant: what is returned is right for the reader's timestamp if no pending commit hid it at that moment. The caller
-asks `knows` first, or looks at `pending` (rule R2).
+Invariant: a result is correct for the reader's timestamp if no pending commit affected its key at the time of the read.
+The caller must first check `knows` or `pending` (rule R2).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 
 class LargeRowError(Exception):
-    """A row is too large to be read at once. The caller uses `read_slowly` instead."""
+    """Raised if a row is too large to read without yielding. The caller should use `read_slowly` instead."""
 
     def __init__(self, timestamp: int) -> None:
         super().__init__(timestamp)
@@ -39,13 +39,13 @@ async def _version_at(view: Snapshot, key: bytes, timestamp: int) -> mvcc.Versio
 
 
 def _writer_of(engine: Engine, key: bytes) -> TxnId | None:
-    """The transaction that has an intent on a key. Nobody else runs meanwhile. Raises DamageError."""
+    """Return the transaction that has an intent on a key. Does not yield. Raises DamageError."""
     intent = unbroken(intent_at, engine, key)
     return None if intent is None else intent.txn
 
 
 def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
-    """Sort the keys, and group those of the same bucket, table and index."""
+    """Sort the keys, and group them by bucket, table and index."""
     runs: dict[bytes, list[bytes]] = {}
     for key in sorted(keys):
         runs.setdefault(key[:PLACE_BYTES], []).append(key)
@@ -53,7 +53,7 @@ def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
 
 
 def too_old() -> QueryError:
-    """Return the error 72000, for a reader whose versions may have been removed."""
+    """Return error 72000, for a reader whose versions may have been garbage-collected."""
     return QueryError(
         "snapshot too old",
         "72000",
@@ -63,31 +63,31 @@ def too_old() -> QueryError:
 
 
 class VersionReader:
-    """Reads committed versions in an engine on this machine. Its subclasses know what that engine may still lack."""
+    """Reads committed versions from an engine on this machine. Subclasses track which commits the engine may lack."""
 
     def __init__(self, readable: Readable, cache: NewestCache, gaps: Gaps) -> None:
         self.readable = readable
         self.gaps = gaps
         self.recent: RecentVersions | None = None
-        """The versions that a scan has to lay over the engine's. Only a mirror has them."""
+        """Versions that a scan must overlay on the engine's. Only a mirror has them."""
         self._outline = Outline(readable)
         self._cache = cache
 
     @property
     @abstractmethod
     def is_quiet(self) -> bool:
-        """Whether the engine lacks no commit on any key, so that one iterator serves all spans."""
+        """Whether the engine has every commit on every key, so that one iterator serves all spans."""
 
     @abstractmethod
     def knows(self, key: bytes, timestamp: int) -> bool:
-        """Whether the engine or `recent` has every commit on a key up to a timestamp, or can get it at once."""
+        """Whether the engine or `recent` has every commit on a key up to a timestamp, or can get it without waiting."""
 
     @abstractmethod
     def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
-        """As `knows`, for all keys of a span. An iterator from before the call shows them only if it is current."""
+        """Like `knows`, for all keys in a span. An iterator opened before this call sees them only if it is current."""
 
     def stores_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
-        """As `knows_span`, for a reader of the engine alone."""
+        """Like `knows_span`, for a caller that reads only the engine and ignores `recent`."""
         return self.knows_span(start, end, timestamp)
 
     def newest(self, key: bytes) -> Entry:
@@ -112,7 +112,7 @@ class VersionReader:
 
 
 class ShardReader(VersionReader):
-    """Reads one replica, for as long as the replica keeps its present engine and span."""
+    """Reads one replica. It is valid as long as the replica keeps its current engine and span."""
 
     def __init__(self, replica: Replica) -> None:
         machine = replica.machine
@@ -135,14 +135,17 @@ class ShardReader(VersionReader):
         return not self.pending.commits or not self.pending.visible_in(start, end, Timestamp(timestamp))
 
     def is_current(self) -> bool:
-        """Whether the replica was not split, merged, replaced, removed, found damaged or quarantined since."""
+        """Whether the reader is still valid.
+
+        It is not once the replica was split, merged, replaced, removed, found corrupt or quarantined.
+        """
         machine = self.machine
         if machine.descriptor is not self.descriptor or machine.engine is not self.engine or machine.files.quarantine:
             return False
         return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
 
     async def read_slowly(self, key: bytes, timestamp: int) -> Entry:
-        """Read a large row at a timestamp, while other tasks run. Commits after this call's beginning are not seen."""
+        """Read a large row at a timestamp, yielding as needed. Commits after the start of the call are not visible."""
         cache, view = self._cache, self.engine.snapshot()
         as_of = cache.writes
         found = await preemptible(_version_at(view, key, timestamp))
@@ -171,9 +174,9 @@ class ShardReader(VersionReader):
                     cache.fill(key, (found.timestamp, found.value), cache.writes)
 
     def deletions(self, keys: Sequence[bytes]) -> dict[bytes, int] | None:
-        """Check that keys are free for new rows. Return when each key that once had a row lost it.
+        """Check that keys are free for new rows. Return the deletion timestamp of each key that once had a row.
 
-        Return None if one of the keys has a row or a pending commit.
+        Return None if any of the keys has a row or a pending commit.
         """
         cache, outline = self._cache, self._outline
         if self.pending.has_any(keys):
@@ -196,29 +199,29 @@ class ShardReader(VersionReader):
         return deleted
 
     def newest_in(self, start: bytes, end: bytes) -> list[Pair]:
-        """The newest applied rows of a span that has few."""
+        """Return the newest applied rows in a span. The span must contain few rows."""
         return [(key, value) for key, _, value in mvcc.scan(self.machine.engine, start, end, INFINITY)]
 
     def try_intents(self, start: bytes, end: bytes, count: int, size: int) -> tuple[list[tuple[bytes, Intent]], bytes]:
-        """Return the first intents of a span at once, and the bound up to which these are all.
+        """Return the first intents in a span without yielding, and the bound up to which the span was scanned.
 
-        The bound is `start` where it takes `intents` to get on.
+        If the bound is `start`, no progress was possible and the caller must use `intents`.
         """
         pairs, reached = neighbours.first_intents(self.engine, start, end, count, size)
         return [(key, decode_intent(data)) for key, data in pairs], reached
 
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
-        """Yield the intents of a span, in key order or in reverse. Other tasks may run in between."""
+        """Yield the intents in a span, in key order or in reverse. Other tasks may run between items."""
         for key, data in mvcc.intents(Sparse(self.engine), start, end, reverse=reverse):
             intent = intent_at(self.engine, key) if is_stub(data) else decode_intent(data)
-            if intent is not None:  # else it has just become a version
+            if intent is not None:  # otherwise it was just resolved
                 yield key, intent
 
 
 def overlaid(rows: list[Pair], overlay: list[KeyValue], reached: bytes, reverse: bool) -> list[Pair]:
     """Merge the rows with the overlay's writes up to the bound `reached`, and remove those writes from the overlay.
 
-    The overlay has its next write last. A write of None hides a row.
+    The overlay is sorted so that its next write is last. A write of None hides a row.
     """
     merged: list[Pair] = []
     at = 0

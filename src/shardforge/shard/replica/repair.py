@@ -1,10 +1,11 @@
-"""Rebuilds the damaged files of a running replica: its group notices nothing, and its clients wait for a moment.
+"""Rebuilds the corrupt files of a running replica. Its Raft group is unaffected, and its clients wait briefly.
 
-    data   another member's present state is fetched, brought up to date from the log here, and takes the engine's place
-    log    another segment begins; when the engine has what the older ones hold, these are removed
+    data   fetch another member's current state, replay the local log on top of it, and swap it in as the engine
+    log    start a new segment, and remove the older ones once the engine has flushed their entries
 
-What a voter has promised is in its log and in memory, so the replica keeps its place in the group. Where the repair
-fails or takes long, the group goes on without the replica, and gets a new one (`node.controller.replacement`).
+A voter's votes and acknowledged entries are in its log and in memory, so the replica stays a member of its group. If
+the repair fails or takes too long, the replica is replaced by a new one (`node.controller.replacement`). Steps that
+must run between two entries are run by the replica's main loop, the *pump*.
 """
 
 from __future__ import annotations
@@ -35,20 +36,20 @@ from shardforge.storage.engine import Engine, EngineError
 from shardforge.storage.files import NoSpaceError
 
 SECONDS_MAX: Final = 5.0
-"""If a repair takes longer, another replica takes this one's place. Readers of damaged data wait for twice as long."""
+"""If a repair takes longer, the replica is replaced. Readers of corrupt data wait twice as long."""
 FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
-"""The time limit of one attempt. If the node was cut off, an attempt may wait for an entry that never comes."""
+"""The timeout for one attempt. If the node was partitioned, an attempt may wait for an entry that never arrives."""
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
-"""How long a damaged log is kept for members that lack some of it. After that, they get a snapshot."""
+"""How long a corrupt log is kept for members that still need its entries. After that, they get a snapshot."""
 AGAIN_SECONDS: Final = 0.2
 REPLAYED_BYTES: Final = limits.declare(__name__, "REPLAYED_BYTES", 1 << 20, small=500)
-"""This many bytes are replayed before the repair yields."""
+"""The number of bytes that are replayed between yields."""
 
 _log = logging.getLogger("shardforge.shard")
 
 
 class Repair:
-    """The repair of one replica's files."""
+    """Repairs one replica's files."""
 
     def __init__(
         self,
@@ -59,10 +60,10 @@ class Repair:
         skip: Callable[[Sequence[Entry]], None],
         replaced: Callable[[], None],
     ) -> None:
-        """The callbacks are the replica's.
+        """The callbacks belong to the replica.
 
-        `wake` has the pump call `work`. `skip` gets the entries that a new engine has and the old one lacked.
-        `replaced` is called when another engine, which needs no flush, has taken the damaged one's place.
+        `wake` makes the pump call `work`. `skip` receives the entries that a new engine has applied and the old one had
+        not. `replaced` is called when a fully flushed engine has replaced the corrupt one.
         """
         self._machine = machine
         self._group = group
@@ -72,23 +73,23 @@ class Repair:
         self._with = context
         self._replaced = replaced
         self._since: float | None = None
-        """When the damage was met that is being repaired."""
+        """When the corruption that is being repaired was detected."""
         self._task: asyncio.Task[None] | None = None
         self._leaps = False
-        """Whether the pump is installing another state itself, so that no fetch must begin."""
+        """Whether the pump is installing another state itself, in which case no fetch may start."""
         self._staged: Engine | None = None
-        """Another member's state, to be taken by the pump."""
+        """Another member's state, waiting for the pump to install it."""
         self._taken: asyncio.Future[Engine] | None = None
-        """This future gets the damaged engine, once the pump has replaced it."""
+        """Receives the corrupt engine once the pump has replaced it."""
         self._failures = 0
-        """The fetches that have failed since the repair began."""
+        """The number of failed fetches since the repair started."""
         self._older = 0
-        """The newest entry of the segments that are to be removed."""
+        """The last entry in the log segments that are to be removed."""
 
-    # ---- when ------------------------------------------------------------------------------------
+    # ---- scheduling ------------------------------------------------------------------------------
 
     def begin(self) -> bool:
-        """Begin or continue the repair. Return whether it may still succeed before readers have to give up."""
+        """Start or continue the repair. Return whether it may still succeed before readers time out."""
         machine = self._machine
         if self._group.failure is not None or machine.files.damage is not None or not self._may_fetch():
             return False
@@ -101,7 +102,7 @@ class Repair:
         return now - self._since < SECONDS_MAX
 
     def _may_fetch(self) -> bool:
-        """Whether another node can have the state, and send it in time."""
+        """Whether the shard has another replica, and is small enough to be copied in time."""
         size_max = self._with.options.snapshot_rate * SECONDS_MAX / 2
         return not self._group.only_copy and self._machine.size_bytes <= size_max
 
@@ -112,11 +113,11 @@ class Repair:
 
     @property
     def needs_log(self) -> bool:
-        """Whether the log must not be cut, because a state is being fetched that will be brought up to date from it."""
+        """Whether the log must not be truncated, because it will be replayed on a state that is being fetched."""
         return self._task is not None
 
     async def work(self) -> None:
-        """Take the steps of the repair that must lie between two entries. The pump calls this."""
+        """Perform the repair steps that must run between two entries. The pump calls this."""
         if self._staged is not None:
             await self._take_engine(self._staged)
         if self._log.damage is not None:
@@ -127,7 +128,7 @@ class Repair:
     # ---- data ------------------------------------------------------------------------------------
 
     async def write(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run a step of the pump that writes to the engine. After damage or a full disk, mend that and repeat it."""
+        """Run a pump step that writes to the engine. On corruption or a full disk, recover and retry it."""
         try:
             await work()
         except (DamageError, NoSpaceError, OSError) as error:
@@ -137,7 +138,7 @@ class Repair:
         await self.write_again(work, damaged)
 
     async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
-        """Repeat a failed step: with a sound engine if it met damage, or else once the disk has room."""
+        """Retry a failed step: on a healthy engine if it hit corruption, otherwise once the disk has space."""
         if not damaged:
             await self._machine.room.found_for(partial(self.resume, work))
             return
@@ -145,11 +146,11 @@ class Repair:
             await self.renew_engine()
             await work()
             return
-        await self.leap()  # what it reads is damaged too
+        await self.leap()  # the data that the step reads is corrupt too
         await work()
 
     async def _fetch(self) -> None:
-        """Fetch a state until one has taken the damaged engine's place."""
+        """Fetch another member's state, retrying until one has replaced the corrupt engine."""
         machine, blocking = self._machine, self._with.blocking
         while machine.engine.damage is not None:
             try:
@@ -159,14 +160,14 @@ class Repair:
                 self._staged = staged
                 self._wake()
                 damaged = await self._taken
-            except (DatabaseError, OSError) as error:  # a timeout is one
+            except (DatabaseError, OSError) as error:  # includes TimeoutError
                 _log.info("shard %d: its data are still damaged: %s", machine.id, error)
                 self._failures += 1
                 await self._with.clock.sleep(AGAIN_SECONDS)
             else:
-                await blocking.run(damaged.close)  # readers go on with the files that they have open, or ask again
+                await blocking.run(damaged.close)  # readers continue with their open files, or retry
         self._task, self._failures = None, 0
-        self._wake()  # the log may be cut again
+        self._wake()  # the log can be truncated again
 
     async def _fetched(self) -> Engine:
         """Rebuild this replica's engine from another member's state. Raises DatabaseError."""
@@ -184,9 +185,10 @@ class Repair:
         return staged
 
     def _others(self) -> Sequence[NodeId]:
-        """The nodes that may have the same data, the leader last: it has enough to do.
+        """Return the nodes to fetch from, with the leader last because it is the busiest.
 
-        Each retry begins with another node, because one that lags answers too, with a state that the log cannot reach.
+        Each retry starts with a different node, because a lagging node also responds, with a state that is too old for
+        the local log.
         """
         group = self._group
         members = {NodeId(node) for node in (*group.members.voters, *group.members.learners)}
@@ -195,13 +197,13 @@ class Repair:
         return others[first:] + others[:first]
 
     async def _applied(self, index: int) -> None:
-        """Return when an entry is applied here."""
+        """Wait until the entry at `index` is applied locally."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self._machine.when_applied(index, partial(settle, waiter, None)):
             await waiter
 
     async def _take_engine(self, staged: Engine) -> None:
-        """Replace the damaged engine by a fetched one. The pump calls this, so nothing is applied meanwhile."""
+        """Replace the corrupt engine with a fetched one. The pump calls this, so no entry is applied concurrently."""
         machine, taken = self._machine, self._taken
         assert taken is not None, "somebody has fetched it"
         self._staged = None
@@ -226,10 +228,11 @@ class Repair:
         self._machine.files.tell(f"{damage.message}. All data of the shard were copied from another node")
 
     async def leap(self) -> None:
-        """Replace the engine by another member's state, even if that is ahead, and skip the entries in between.
+        """Replace the engine with another member's state, even if that is ahead, and skip the entries in between.
 
-        The pump calls this when the next entry needs damaged data, because `_fetch` would wait for that very entry.
-        Raises DamageError if no member has a state, or if the outcomes of the skipped entries cannot be told from it.
+        The pump calls this when the next entry needs corrupt data, because `_fetch` would wait for that same entry.
+        Raises DamageError if no member has a state, or if the outcomes of the skipped entries cannot be derived from
+        it.
         """
         machine, blocking, damage = self._machine, self._with.blocking, self._machine.engine.damage
         await self.close()
@@ -258,7 +261,7 @@ class Repair:
         await blocking.run(staged.close)
 
     async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
-        """Let the pump install a snapshot. That repairs damaged data, and skips the entries that `_fetch` waits for."""
+        """Stop the repair and install a Raft snapshot, which also fixes the data and skips what `_fetch` waits for."""
         damage, self._leaps = self._machine.engine.damage, True
         try:
             await self.close()
@@ -269,7 +272,7 @@ class Repair:
             self._finish(damage)
 
     def _ahead(self, reached: Applied) -> Sequence[Entry]:
-        """The entries that a state has and this replica has not applied. Raises DamageError."""
+        """Return the entries that a fetched state has applied and this replica has not. Raises DamageError."""
         machine = self._machine
         if reached.index <= machine.applied:
             return ()
@@ -281,7 +284,7 @@ class Repair:
         return entries
 
     async def resume(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work again that found the disk full, with another engine if a flush without room has stopped this one."""
+        """Retry work that hit a full disk, first reopening the engine if a failed flush has stopped it."""
         try:
             self._machine.engine.write_rate()
         except NoSpaceError:
@@ -291,20 +294,21 @@ class Repair:
     async def _renew_after_full_disk(self) -> None:
         try:
             await self.renew_engine()
-        except DamageError as error:  # the log has a split: the replica stops, and replays it when it is opened again
+        # The log contains a split. The replica stops, and replays the split when it is reopened.
+        except DamageError as error:
             raise EngineError(f"could not write data: the disk was full ({error.message})", "53100") from error
 
     async def renew_engine(self) -> None:
-        """Open the engine again, because RocksDB takes no more writes after it has met damage or a full disk.
+        """Reopen the engine, because RocksDB rejects all writes after it encounters corruption or a full disk.
 
-        What the old engine had only in memory is applied again from the log, and readers notice nothing. After damage,
-        the new engine rewrites no files. Raises DamageError if the log is damaged too, or if the missing entries
-        include a split.
+        The old engine's unflushed writes are replayed from the log, transparently to readers. After corruption, the new
+        engine rewrites no files. Raises DamageError if the log is corrupt too, or if the missing entries include a
+        split.
         """
         machine, blocking = self._machine, self._with.blocking
         fresh = await blocking.run(partial(machine.files.renew, machine.engine))
         try:
-            found(fresh, self._log, machine.descriptor.voters)  # it has nothing before its first flush
+            found(fresh, self._log, machine.descriptor.voters)  # the engine is empty if it was never flushed
             await self._replay(fresh)
         except BaseException:
             await blocking.run(fresh.close)
@@ -315,7 +319,7 @@ class Repair:
         _log.info("shard %d: %s; its engine was opened again", machine.id, why)
 
     async def _replay(self, engine: Engine) -> None:
-        """Apply to an older state of this replica everything that it has applied since."""
+        """Bring an older state of this replica up to date by replaying the entries applied since."""
         machine = self._machine
         replay = StateMachine(machine.descriptor, machine.files, self._with, (engine, self._log))
         replay.state = applied_of(engine)
@@ -323,7 +327,7 @@ class Repair:
             if replay.applied < self._log.base_index:
                 raise DamageError("the log does not go back to what another node has")
             if machine.descriptor.absorbed and mvcc.description(engine) is None:
-                raise DamageError("the shard has grown since")  # the older state does not tell the span that it had
+                raise DamageError("the shard has grown since")  # The older state does not record its span.
             while replay.applied < machine.applied:
                 entries = self._group.reader.entries(replay.applied + 1, machine.applied + 1, REPLAYED_BYTES)
                 if not entries:
@@ -335,14 +339,14 @@ class Repair:
             self._with.cache_memory.leave(replay.cache)
 
     async def _apply_again(self, replay: StateMachine, entry: Entry) -> None:
-        """Apply an entry that was applied here before. A change of members was followed by no other one since."""
+        """Replay an entry that was already applied here. A membership change stores the current members."""
         application = replay.application(entry.term)
         commands: Sequence[Command] = ()
         if entry.kind is EntryKind.CONF_CHANGE:
             application.batch.append(mvcc.put_membership(encode_membership(self._group.members)))
         elif entry.data:
             commands = decode(entry.data)
-        if split_in(commands) is not None:  # only the pump can make the child's files
+        if split_in(commands) is not None:  # only the pump can create the child's files
             raise self._machine.engine.damage or DamageError("data is damaged")
         if may_ingest(entry.data):
             await replay.link_files(entry.term, commands)
@@ -351,7 +355,7 @@ class Repair:
     # ---- log -------------------------------------------------------------------------------------
 
     async def _renew_log(self, why: DamageError) -> None:
-        """Write to another segment, and remove the older ones as soon as nobody needs them. The pump calls it."""
+        """Switch to a new log segment, and remove the older ones once they are not needed. The pump calls this."""
         machine, log, blocking = self._machine, self._log, self._with.blocking
         if not self._older:
             await machine.room.found_for(lambda: blocking.run(log.begin_segment))
@@ -360,24 +364,24 @@ class Repair:
         lag = self._group.is_leader and min(self._group.followers().values(), default=older) < older
         lag = lag and now - (self._since or now) < LAG_SECONDS_MAX
         if machine.applied < older or lag or machine.engine.damage is not None or self._with.keeps_logs():
-            return  # the host asks again
+            return  # the host retries later
         try:
             await machine.room.found_for(lambda: blocking.run(machine.engine.flush))
         except DamageError:
-            return  # the data are to be repaired first
+            return  # the data files must be repaired first
         await machine.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
         log.damage, self._older = None, 0
         machine.files.tell(f"{why.message}. The data have what was in it, so it was removed")
 
-    # ---- its end ---------------------------------------------------------------------------------
+    # ---- shutdown --------------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """Stop at once."""
+        """Stop immediately."""
         if self._task is not None:
             self._task.cancel()
 
     async def close(self) -> None:
-        """Stop, and release what was fetched."""
+        """Stop, and discard any fetched state."""
         self.kill()
         await finished([self._task])
         self._task = None

@@ -1,17 +1,18 @@
-"""A replica is one node's copy of a shard. It takes proposals, and drives its state machine and its Raft group.
+"""Defines `Replica`, one node's copy of a shard, which accepts proposals and drives its state machine and Raft.
 
-Proposals are queued until the node's next turn (`turns`), and until the log's last sync has ended. Everything queued
-then becomes one entry with one fdatasync, which runs beside those of the followers. This is group commit. Committed
-entries are applied in order, and only then are their proposers told.
+Proposals are queued until the node's next round of group commit (a *turn*, see `turns`), and until the previous log
+sync has completed. All queued proposals then become one entry with one fdatasync, concurrent with those of the
+followers. Committed entries are applied in order, and only then are their proposers notified.
 
     propose -> [queue] -> entry -> log append + send -> fdatasync -> quorum -> apply -> done(outcome)
 
-The *pump* takes these steps, one at a time. For an ordinary entry it runs in the node's passes (`passes`), without a
-task. A step that waits for a thread, for room or for a repair gets a task, and the pump stands still meanwhile.
+The *pump* is the replica's main loop, which takes these steps one at a time. For an ordinary entry it runs in the
+node's `passes`, without a task. A step that waits for a thread, disk space or a repair gets a task, and suspends the
+pump.
 
-Invariants: a proposal's `done` is called exactly once, and with APPLIED only after a quorum has the entry on disk.
-A leader serves only after an entry of its own term is applied (rule R6). A failed write stops the replica. The
-proposals under way then have an unknown outcome, as they have when leadership is lost.
+Invariants: a proposal's `done` is called exactly once, and with APPLIED only after the entry is durable on a quorum. A
+leader serves only after applying an entry of its own term (rule R6). A failed write stops the replica. Proposals in
+flight then have an unknown outcome, as they do when leadership is lost.
 """
 
 from __future__ import annotations
@@ -52,9 +53,9 @@ from shardforge.storage.files import NoSpaceError
 _log = logging.getLogger("shardforge.shard")
 
 DEFER_SECONDS = 0.05
-"""A deferred command waits this long for another one, with which it can share an entry."""
+"""How long a deferred command waits for another command with which it can share an entry."""
 TURN_BYTES = 4 * 1024
-"""The pump lets others run after a larger entry. Such an entry may name 250 intents, which are read and written."""
+"""The pump yields after an entry larger than this. Such an entry may list 250 intents to read and write."""
 
 
 class _Pump(enum.Enum):
@@ -64,15 +65,15 @@ class _Pump(enum.Enum):
 
 
 class Replica:
-    """One copy of a shard. It works from `start` on."""
+    """One replica of a shard. It is inactive until `start` is called."""
 
     def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
         self.id = descriptor.id
         self.files = files
         self.machine = machine = StateMachine(descriptor, files, context, opened)
-        """What the replica holds."""
+        """The replica's engine and log."""
         self.group = group = GroupMember(machine, descriptor.voters, context, self._wake_pump, self._changed, self.fail)
-        """The replica's part in its Raft group."""
+        """The replica's membership in its Raft group."""
         self.led_term = 0
         """The Raft term in which this replica serves as leader, or 0 while it must not serve."""
         self._with = context
@@ -84,7 +85,10 @@ class Replica:
         self._task: asyncio.Task[None] | None = None
         self._storing: Message | None = None
         self._applying: Message | None = None
-        """What the core's last `Ready` wants stored, and applied. Each stays until the core is told that it is done."""
+        """The append and apply messages of the core's last `Ready`.
+
+        Each is kept until it is acknowledged to the core.
+        """
         self._writer = LogWriter(machine.log, group.reader, machine.room, context)
         self._has_turn = self._closing = self._check_due = self._chores_due = self._record_due = False
         self._end: asyncio.Task[None] | None = None
@@ -99,15 +103,15 @@ class Replica:
 
     @property
     def failure(self) -> Exception | None:
-        """The error that has stopped the replica, if any."""
+        """The error that stopped the replica, if any."""
         return self.group.failure
 
     # ---- proposing -------------------------------------------------------------------------------
 
     def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
-        """Queue a command for the log. `done` is called when the command is applied, refused or lost.
+        """Queue a command for the log. `done` is called when the command is applied, rejected or lost.
 
-        `stored` may be called before, when this leader has the entry on disk and a majority does not have it yet.
+        `stored` may be called earlier, when the entry is durable on this leader but not yet on a majority.
         """
         if self.group.failure is not None:
             done(Outcome.UNKNOWN)
@@ -123,7 +127,7 @@ class Replica:
         return outcome
 
     def defer(self, command: Command, done: Done) -> None:
-        """Propose a command that nobody waits for. It goes in front of the next proposal, or alone in a moment."""
+        """Propose a command that is not urgent. It is logged just before the next proposal, or after a short delay."""
         if self.group.failure is not None:
             done(Outcome.UNKNOWN)
             return
@@ -146,7 +150,7 @@ class Replica:
         return self._proposals.next()[1]
 
     def take_turn(self) -> None:
-        """Make entries of what is queued, as soon as the last one is durable."""
+        """Turn the queued proposals into entries as soon as the previous entry is durable."""
         self._has_turn = bool(self._proposals.queued)
         self._wake_pump()
 
@@ -155,24 +159,25 @@ class Replica:
             self._with.passes.wake(self)
 
     def tick(self) -> None:
-        """Take a tick of the node's clockwork."""
+        """Handle a Raft tick."""
         if self.group.tick():
             self._follow_core()
 
     def step(self, message: Message) -> None:
-        """Take a message from another member of the group."""
+        """Handle a message from another member of the group."""
         if self.group.step(message):
             self._follow_core()
 
     def _follow_core(self) -> None:
-        # A former leader stops serving at once. Its pump may wait for a disk that hangs, and its clients must not.
+        # A deposed leader stops serving immediately. Its pump may be stuck on a hung disk, which must not block
+        # clients.
         if self.led_term and not (self._node.is_leader and self._node.term == self.led_term):
             self._end_serving()
             self._changed()
         self._wake_pump()
 
     def wake(self) -> None:
-        """Have the pump do its chores between two entries."""
+        """Make the pump run its maintenance work between two entries."""
         self._chores_due = True
         self._wake_pump()
 
@@ -183,13 +188,13 @@ class Replica:
     def _changed(self) -> None:
         self._with.on_change(self)
 
-    # ---- life ------------------------------------------------------------------------------------
+    # ---- lifecycle -------------------------------------------------------------------------------
 
     def start(self, inherits_us: int | None = None) -> None:
-        """Begin to replay the log. The only voter of a group stands for election at once.
+        """Start replaying the log. A group's only voter starts an election immediately.
 
-        With `inherits_us`, the replica is a split's child and leads without an election. The split was committed at
-        that time or later.
+        With `inherits_us`, the replica is a split's child and becomes leader without an election. The split was
+        committed at or after that time.
         """
         assert self._pump is _Pump.OFF, "two pumps would apply entries side by side"
         self._node.at(self.group.now_us())
@@ -202,11 +207,14 @@ class Replica:
         self._wake_pump()
 
     async def drain(self) -> None:
-        """Return when everything proposed so far, deferred commands included, is applied, refused or lost."""
+        """Wait until everything proposed so far, including deferred commands, is applied, rejected or lost."""
         await self.ordered(Collect(()))
 
     async def close(self) -> None:
-        """Finish the work under way, and close log and engine. All callers share one task, which none can cancel."""
+        """Finish the work in progress, and close the log and the engine.
+
+        Callers share one task, and cannot cancel it.
+        """
         if self._end is None:
             self._end = spawn(self._close(), name=f"end of shard-{self.id}")
         await shielded(self._end)
@@ -225,7 +233,7 @@ class Replica:
         await self.machine.release()
 
     def kill(self) -> None:
-        """Stop at once and close nothing, as a crash would. Tests and the simulator use this."""
+        """Stop immediately without closing anything, as in a crash. Used by tests and the simulator."""
         self.group.staging.kill()
         self.repair.kill()
         self._halt()
@@ -239,15 +247,15 @@ class Replica:
     # ---- the pump --------------------------------------------------------------------------------
 
     def pump(self) -> None:
-        """Take steps until one has to wait, or none is left. Only a pass calls this."""
+        """Run steps until one has to wait or none is left. Only `Passes` calls this."""
         try:
             while self._pump is _Pump.FREE and self._step():
                 pass
-        except Exception as error:  # noqa: BLE001 - whatever it is, the replica must not go on
+        except Exception as error:  # noqa: BLE001 - any error must stop the replica
             self.fail(error)
 
     def _step(self) -> bool:
-        """Take the most urgent step. Return whether another one may follow in this pass."""
+        """Run the most urgent step. Return whether another may follow in this pass."""
         if self.group.failure is not None:
             self._halt()
         elif self._storing is not None:
@@ -303,13 +311,13 @@ class Replica:
 
     @property
     def recorded(self) -> bool:
-        """Whether the present span and members are on disk, both in the replica's description and in its engine."""
+        """Whether the current span and members are durable, both in the replica's metadata file and in its engine."""
         return not self._record_due
 
     # ---- making entries durable ------------------------------------------------------------------
 
     def _make_entry(self) -> None:
-        """Make an entry of the queued proposals. Those that do not fit follow at once, in the same turn."""
+        """Create an entry from the queued proposals. Any that do not fit go into further entries in the same turn."""
         proposals, size = self._proposals.next()
         if size > STEP_BYTES or not self.machine.room.is_ample(self.machine.log, size):
             self._wait_for(partial(self._make_entry_in_steps, proposals, size))
@@ -317,7 +325,7 @@ class Replica:
             self._propose(proposals, encode([proposal.command for proposal in proposals]))
 
     async def _make_entry_in_steps(self, proposals: list[Proposal], size: int) -> None:
-        """Reserve room on the disk for the entry, and refuse the commands for which there is none."""
+        """Reserve disk space for the entry, and reject the commands that do not fit."""
         grows = any(stores_values(proposal.command) for proposal in proposals)
         refuses = await self.machine.room.admit(self.machine.log, size, alone=self.group.alone, grows=grows)
         if refuses is None or not self._proposals.refuse(refuses):
@@ -326,9 +334,9 @@ class Replica:
             self._propose(proposals, data)
 
     def _propose(self, proposals: list[Proposal], data: bytes) -> None:
-        """Give the encoded proposals to the core as one entry."""
+        """Pass the encoded proposals to the core as one entry."""
         if not self._proposals.take(proposals):
-            return  # leadership was lost meanwhile, and they have their outcome
+            return  # leadership was lost meanwhile, and the proposals were already rejected
         self._has_turn = bool(self._proposals.queued)
         self.group.rouse()
         node = self._node.at(self.group.now_us())
@@ -336,18 +344,19 @@ class Replica:
         if index:
             self._proposals.logged(index, Proposed(node.term, proposals))
             return
-        # The replica does not lead, or is handing over. Later commands may rest on these, so they are refused too.
+        # The replica is not the leader, or is transferring leadership. Later commands may depend on these: reject all.
         self._refuse(proposals)
 
     def _refuse(self, proposals: Sequence[Proposal] = ()) -> None:
-        """Refuse some proposals, and all that are queued."""
+        """Reject the given proposals and all queued ones."""
         for proposal in (*proposals, *self._proposals.take_all()):
             proposal.done(Outcome.REFUSED)
 
     def _take_ready(self) -> None:
-        """Send the messages of the core's next `Ready`, and begin to store its entries.
+        """Send the messages of the core's next `Ready`, and start persisting its entries.
 
-        A new commit index alone is not written. The answers then rest only on the last `Ready`, which is durable.
+        A change of only the commit index is not written. The responses then depend only on the previous `Ready`, which
+        is durable.
         """
         ready = self._node.ready()
         self._storing, self._applying = ready.storage_append, ready.storage_apply
@@ -356,7 +365,7 @@ class Replica:
         if ready.soft_state is not None:
             self._role_changed()
         if self.machine.log.damage is not None:
-            self._chores_due = True  # its repair waits until entries are applied and acknowledged
+            self._chores_due = True  # the log's repair waits for entries to be applied and acknowledged
         if ready.snapshot is not None:
             self._wait_for(partial(self._store_snapshot, ready, ready.snapshot))
         elif ready.must_sync:
@@ -379,12 +388,12 @@ class Replica:
         await self._writer.sync()
 
     def synced(self, error: OSError | None) -> None:
-        """Take the result of the sync that a pass has run for this replica."""
-        if self._pump is _Pump.WAITING:  # otherwise it was killed, and another replica may have its files
+        """Receive the result of the log sync that a pass ran for this replica."""
+        if self._pump is _Pump.WAITING:  # otherwise it was killed, and another replica may own its files
             self._pump, self._writer.error = _Pump.FREE, error
 
     def sync_overdue_ns(self, now_ns: int) -> int:
-        """Return for how long the running sync of the log has been overdue."""
+        """Return how long the running log sync has been overdue."""
         return self._writer.overdue_ns(now_ns) if self.failure is None else 0
 
     def _stored(self, append: Message) -> None:
@@ -400,7 +409,7 @@ class Replica:
     # ---- applying --------------------------------------------------------------------------------
 
     def _apply_next(self, apply: Message) -> bool:
-        """Apply the next committed entries, or tell the core that all are applied. Return whether to go on at once."""
+        """Apply the next committed entries, or report completion to the core. Return False if the pump should yield."""
         if self.machine.pauses:
             self._wait_for(self.machine.sit_out_pauses)
             return True
@@ -437,14 +446,14 @@ class Replica:
         return outcomes is not None
 
     async def _take(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries one by one, when the engine takes them."""
+        """Apply committed entries one at a time, waiting whenever the engine throttles writes."""
         for entry in entries:
             if entry.index <= self.machine.applied:
                 continue  # the engine was replaced by one that has it
             if self.machine.pauses:
                 await self.machine.sit_out_pauses()
             commands = self._proposals.commands_of(entry)
-            # A load is slowed down where it is sent.
+            # Pieces of bulk loads are excluded, because loads are throttled where they are sent.
             await self.machine.wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))
             if may_ingest(entry.data):
                 await self.machine.link_files(entry.term, commands)
@@ -458,7 +467,7 @@ class Replica:
             self._applied(application, await self.machine.carry_out_in_steps(application, entry.index, commands))
 
     async def _divide(self, entry: Entry, split: Split) -> None:
-        """Apply a split. The child's files are complete before the parent drops anything."""
+        """Apply a split. The child's files are complete before the parent removes anything."""
         found = division(self.descriptor, self.group.members, split, entry.term, self.machine.state.merge_attempt)
         if found is None or self.machine.sealed:
             self._apply(entry)
@@ -485,11 +494,11 @@ class Replica:
         self._applied(application, self.machine.carry_out(application, entry.index, self._proposals.commands_of(entry)))
 
     def _applied(self, application: Application, outcomes: Sequence[Outcome], *, first: int = 0) -> None:
-        """Act on a batch that the engine has taken. If it holds several entries, `first` is the index of the first."""
+        """Handle a batch that the engine has written. If it has several entries, `first` is the index of the first."""
         self.group.reader.applied(self.machine.state, first)
         if application.cleared and application.divided is None:
             self.compactions.cleared(application.cleared)
-        if application.promised < 0:  # resolved intents fill the memtable as logged values do
+        if application.promised < 0:  # resolved intents fill the memtable just like logged values
             self.flusher.logged(-application.promised)
         for keys in application.removed:
             self.compactions.removed(keys)
@@ -499,7 +508,7 @@ class Replica:
         self._proposals.applied(self.machine.applied, self.machine.state.term, outcomes)
 
     def _skip(self, entries: Sequence[Entry]) -> None:
-        """Tell the proposers the outcomes of entries that a repair's new engine has applied already."""
+        """Report the outcomes of entries that a repair's new engine has already applied."""
         reached = applied_of(self.machine.engine)
         self.machine.forget_engine()
         for entry in entries:
@@ -512,7 +521,7 @@ class Replica:
     # ---- leading ---------------------------------------------------------------------------------
 
     def lease_until_us(self, now_us: int) -> int:
-        """Return until when this leader may read without asking the others, by the monotonic clock, or else 0."""
+        """Return the monotonic time until which this leader can read without contacting its followers, or 0."""
         return self.group.lease_until_us(now_us) if self.led_term else 0
 
     def _role_changed(self) -> None:
@@ -524,45 +533,45 @@ class Replica:
         self._changed()
 
     def _begin_serving(self) -> None:
-        """Begin to serve if an entry of the leader's own term is applied, and so everything before it (rule R6)."""
+        """Start serving if an entry of the leader's own term, and so every earlier entry, is applied (rule R6)."""
         term = self._node.term
         if self.machine.log.term(self.machine.applied) == term:
             self.led_term = term
             self._changed()
 
     def _end_serving(self) -> None:
-        """Stop serving as leader. Entries in the log get an unknown outcome, as the next leader may commit them."""
+        """Stop serving as leader. Logged entries get an unknown outcome, because the next leader may commit them."""
         self.led_term = 0
         self._proposals.lose(queued=False)
         self._refuse()
         self.machine.pins.close()
 
-    # ---- the end of its service ------------------------------------------------------------------
+    # ---- failures --------------------------------------------------------------------------------
 
     @property
     def damage(self) -> DamageError | None:
-        """The damage in the replica's files. It may go on all the same, until another replica takes its place."""
+        """The corruption in the replica's files, if any. A corrupt replica may keep running until it is replaced."""
         if isinstance(self.failure, DamageError):
             return self.failure
         return self.machine.damage
 
     def _repaired(self) -> None:
-        """Announce that a whole engine has replaced the damaged one, so that readers try again."""
+        """Announce that a healthy engine has replaced the corrupt one, so that readers retry."""
         self.flusher.installed()
         self._changed()
 
     @property
     def is_whole(self) -> bool:
-        """Whether the replica has a sound state, which it could send to another node."""
+        """Whether the replica has a healthy state that it could send to another node."""
         is_sound = self.failure is None and self.damage is None and not self.files.quarantine
         return is_sound and not self.machine.installing and self.machine.applied > 0
 
     def fail(self, error: Exception) -> None:
-        """Stop after an error, and tell the node. The replica serves, answers and sends nothing from now on."""
+        """Stop after an error, and notify the node. The replica no longer serves, responds or sends anything."""
         if self.failure is None and isinstance(error, DatabaseError | OSError):
             try:
                 self.group.resign()
-            except Exception:  # noqa: BLE001 - it may read the log, and the failed step must not count as done
+            except Exception:  # noqa: BLE001 - resigning may read the log; the replica must stop even if it fails
                 _log.exception("shard %d: it could not hand over before it stopped", self.id)
         self._stop(error)
         self._wake_pump()

@@ -1,10 +1,13 @@
-"""The sleeping groups of one node, and the beats between nodes that stand for their heartbeats.
+"""Puts a node's idle Raft groups to sleep, and replaces their heartbeats with one *beat* per pair of nodes.
 
     leader's node    BEAT(sent_at, run, [(shard, term, last index), ...])  ->
                      <-  ECHO(sent_at, run, [refused shard, ...])             follower's node
 
-Every beat names all groups, so beats and echoes may be lost, repeated and overtaken. `raft.sleep` has the rules.
-Invariant: each group that a beat names, and its echo does not refuse, has the promise that a heartbeat would have got.
+Every beat lists all sleeping groups, so beats and their responses (*echoes*) may be lost, duplicated or reordered. The
+rules are in `raft.sleep`.
+
+Invariant: for each group that a beat lists and its echo does not refuse, the follower has made the same promise not to
+vote as it would have for a heartbeat.
 """
 
 from __future__ import annotations
@@ -27,11 +30,11 @@ if TYPE_CHECKING:
     from shardforge.shard.replica.member import GroupMember
 
 IDLE_US: Final = 2_000_000
-"""A leader falls asleep this long after its last entry, or after it was woken."""
+"""A leader falls asleep this long after its last entry, or after it was last woken."""
 WAKES_A_TICK: Final = 6
-"""The number of a lost node's followers that wake in one tick. More elections at once would delay each other."""
+"""How many followers of a lost node wake per tick. More simultaneous elections would delay each other."""
 PATIENCE: Final = 4 / 3
-"""A node counts as lost after this many election timeouts, the mean time until one of two awake followers stands."""
+"""A node counts as lost after this many election timeouts: the mean time until one of two awake followers campaigns."""
 
 _NAMED: Final = msgspec.msgpack.Decoder(list[tuple[ShardId, int, int]])
 _REFUSED: Final = msgspec.msgpack.Decoder(list[ShardId])
@@ -39,25 +42,25 @@ _NONE: Final = encode([])
 
 
 class _Link:
-    """The sleeping groups that one node leads and another one follows, as either of the two sees them."""
+    """The sleeping groups that one node leads and another follows, as seen by either node."""
 
     def __init__(self) -> None:
         self.members: dict[ShardId, GroupMember] = {}
         self.named = b""
-        """The list of a beat that names exactly these groups; empty after a change."""
+        """The encoded list of exactly these groups, as sent in a beat. Cleared on every change."""
         self.beat_us = 0
-        """When the followers' promise to refuse votes began. A leader notes when it sent the last answered beat."""
+        """When the followers' promise not to vote started. A leader stores the send time of the last answered beat."""
         self.longer_us = self.promised_us = 0
-        """The promise in that answer, as in `Message`. Only a leader notes this."""
+        """The promise in the last echo, as in `Message`. Only the leader's side stores this."""
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
         self.waited_ticks = 0
-        """For how long they have waited for the meta shard's election since."""
+        """How long the followers have since waited for the meta shard's election."""
 
 
 class Sleep:
-    """Puts a node's replicas to sleep, keeps their leases and promises meanwhile, and wakes them."""
+    """Puts a node's replicas to sleep, maintains their leases and promises while they sleep, and wakes them."""
 
     def __init__(
         self,
@@ -71,9 +74,9 @@ class Sleep:
         self.led_since_us: dict[ShardId, int] = {}
         """When each sleeping leader fell asleep."""
         self.lone: set[ShardId] = set()
-        """The sleeping leaders that are their groups' only voters. Their reads ask for no lease."""
+        """The sleeping leaders that are their groups' only voters. Their reads need no lease."""
         self.changes = 0
-        """How often a replica has fallen asleep or woken."""
+        """Incremented whenever a replica falls asleep or wakes."""
         self._node = node
         self._peers = peers
         self._clock = clock
@@ -81,7 +84,7 @@ class Sleep:
         self._surroundings = surroundings
         self._find = find
         self._run = clock.wall_us()
-        """An echo for an earlier process of this node has a time of another clock, and other groups."""
+        """Identifies this process. Echoes for an earlier process refer to another clock and other groups."""
         self._owes_beats = False
         self._followers: dict[int, _Link] = {}
         self._leaders: dict[int, _Link] = {}
@@ -90,14 +93,14 @@ class Sleep:
         return self._clock.monotonic_ns() // 1000
 
     def take(self, message: Message) -> None:
-        """Take a beat or an echo. Raises NetworkError if it cannot be read."""
+        """Handle a beat or an echo. Raises NetworkError if it cannot be decoded."""
         if message.kind is MessageKind.BEAT:
             self._on_beat(message)
         elif message.index == self._run:
             self._on_echo(message)
 
     def wake(self, member: GroupMember) -> None:
-        """Let a sleeping replica tick again."""
+        """Wake a sleeping replica, so that it is ticked again."""
         raft, shard = member.raft, member.id
         if shard in self.led_since_us:
             self.extend_lease(member)
@@ -117,9 +120,10 @@ class Sleep:
     # ---- as the leader's node --------------------------------------------------------------------
 
     def beat(self, awake: Iterable[GroupMember], *, still: bool) -> None:
-        """Send a round of beats, and let the idle leaders among these replicas fall asleep.
+        """Send a round of beats, and put the idle leaders among the `awake` replicas to sleep.
 
-        A `still` node needs no leases, so it leaves every second round out. Its followers are patient enough for that.
+        A `still` (fully idle) node needs no leases, so it skips every second round. Its followers' timeouts allow for
+        that.
         """
         now_us = self._now_us()
         self._owes_beats = still and not self._owes_beats
@@ -138,7 +142,7 @@ class Sleep:
                     link.members[member.id], link.named = member, b""
 
     def catch_up(self) -> None:
-        """Send the round of beats that was left out, if any, because somebody needs a lease."""
+        """Send the skipped round of beats, if any, because a request needs a lease."""
         if self._owes_beats:
             self._owes_beats = False
             self._send_beats(self._now_us())
@@ -153,7 +157,7 @@ class Sleep:
         link = self._followers.get(echo.sender)
         if link is None:
             return
-        for shard in decode(echo.context, _REFUSED):  # first, so that the echo does not count for them
+        for shard in decode(echo.context, _REFUSED):  # first, so that the echo does not extend their leases
             if shard in link.members:
                 link.members[shard].rouse()
         link.silent_ticks = 0
@@ -161,14 +165,14 @@ class Sleep:
             link.beat_us, link.longer_us, link.promised_us = echo.sent_at, echo.longer_us, echo.promised_us
 
     def extend_lease(self, member: GroupMember) -> None:
-        """Count the echoes for a sleeping leader. Only the beats that were sent in its sleep have named it."""
+        """Extend a sleeping leader's lease from the echoes. Only beats sent since it fell asleep have listed it."""
         since_us = self.led_since_us[member.id]
         for node, known in member.raft.tracker.progress.items():
             if node != self._node and (link := self._followers[node]).beat_us > since_us:
                 member.raft.take_promise(known, link.beat_us, link.longer_us, link.promised_us)
 
     def tick_leaders(self) -> None:
-        """Wake the leaders that silent nodes leave without a quorum, so that they step down."""
+        """Wake the leaders that have lost their quorum to silent nodes, so that they step down."""
         timeout = self._surroundings.election_ticks(self._timing.election_ticks)
         for link in list(self._followers.values()):
             link.silent_ticks += 1
@@ -202,7 +206,7 @@ class Sleep:
         self._peers.add(META_SHARD, [echo])
 
     def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
-        """Let only those followers of a node sleep that its beat names. Return the shards that cannot."""
+        """Put the followers that a beat lists to sleep, and wake the sender's others. Return the shards that refuse."""
         sleeping: dict[ShardId, GroupMember] = {}
         refused = []
         for shard, term, index in decode(beat.context, _NAMED):
@@ -219,17 +223,17 @@ class Sleep:
         return refused
 
     def lose(self, node: NodeId) -> None:
-        """Suspect a node whose connection has just broken. Its process may have ended."""
+        """Suspect a node whose connection just broke. Its process may have exited."""
         if node in self._leaders:
             self._leaders[node].lost = True
 
     @property
     def hurries(self) -> bool:
-        """Whether followers of a lost node wait to be woken."""
+        """Whether followers of a lost node are waiting to be woken."""
         return any(link.lost for link in self._leaders.values())
 
     def tick_followers(self) -> None:
-        """Wake some followers of each lost node, once their promise has ended; first those that stand first."""
+        """Wake a few followers of each lost node once their promise has expired, preferred candidates first."""
         for link in list(self._leaders.values()):
             link.silent_ticks += 1
             link.lost |= link.silent_ticks >= PATIENCE * self._timing.election_ticks
@@ -242,7 +246,10 @@ class Sleep:
                     member.rouse()
 
     def _waits_for_meta(self, link: _Link) -> bool:
-        """Return whether these followers let the meta shard elect first. A new leader needs a timestamp to serve."""
+        """Whether these followers should wait for the meta shard's election.
+
+        A new leader needs a timestamp to serve.
+        """
         meta = self._find(META_SHARD)
         if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
             return False
@@ -250,7 +257,7 @@ class Sleep:
 
 
 def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:
-    """Return a shard's item in a beat. A member that lags gets the index 0 and refuses it, which wakes the leader."""
+    """Return a shard's item in a beat. A lagging member gets index 0 and refuses it, which wakes the leader."""
     return leader.id, leader.term, leader.last_index if rules.is_caught_up(leader.raft, node) else 0
 
 

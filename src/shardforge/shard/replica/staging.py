@@ -1,6 +1,7 @@
-"""A snapshot between its announcement and its installation: fetched into an engine beside the present one.
+"""Fetches a Raft snapshot into a separate staging engine, and holds it until it is installed.
 
-One fetch at a time; a newer announcement replaces it, unless what was fetched is about to be installed.
+Only one fetch runs at a time. A newer snapshot announcement replaces it, unless the fetched state is about to be
+installed.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ log = logging.getLogger("shardforge.shard")
 
 
 def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
-    """Describe the state that has come for a message of a term. It may be later than the announced one.
+    """Return the snapshot metadata for the fetched state, which may be newer than the announced one.
 
-    The sender might as well have announced the later state, unless it had lost its term by then. Raises StorageError.
+    A newer state is valid because the sender could have announced it instead, unless the sender's `term` had ended by
+    then. Raises StorageError.
     """
     state = applied_of(staged)
     if state.index == announced.index:
@@ -42,13 +44,13 @@ def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
 
 
 def stands_for(announced: Snapshot, term: int, staged: Engine) -> bool:
-    """Whether the leader of a term has a follower's state too. It may lack a later entry of another term."""
+    """Whether a follower's state can substitute for the leader's. The leader may lack later entries of other terms."""
     state = applied_of(staged)
     return state.index == announced.index or (state.index > announced.index and state.term == term)
 
 
 class SnapshotStager:
-    """The snapshots that one replica is sent."""
+    """Fetches and stages the snapshots that are sent to one replica."""
 
     def __init__(self, shard: ShardId, files: ShardFiles, blocking: Blocking, fetch: Fetch) -> None:
         self._shard = shard
@@ -60,15 +62,15 @@ class SnapshotStager:
         self._stopped = False
 
     def begin(self, message: Message, snapshot: Snapshot, fetched: Fetched) -> None:
-        """Fetch the state that a message announces. Then `fetched` is called, and returns whether to keep the state."""
-        if self._staged is not None or self._stopped:  # a replica that is being closed still takes messages
+        """Fetch the state that a message announces, then call `fetched`, which returns whether to keep the state."""
+        if self._staged is not None or self._stopped:  # a replica that is closing still receives messages
             return
         if self._task is not None:
             self._task.cancel()
         self._task = spawn(self._run(message, snapshot, fetched, self._task), name=f"fetch-{self._shard}")
 
     def take(self, index: int) -> Engine:
-        """Hand over the fetched engine, which has the state at an index, for its installation."""
+        """Transfer ownership of the fetched engine, whose state must be at `index`, for installation."""
         assert self._staged is not None, "the core was told of a snapshot only when it was here"
         staged_index, staged = self._staged
         assert staged_index == index, "another snapshot was fetched meanwhile"
@@ -107,13 +109,13 @@ class SnapshotStager:
         return await fetch.state(sender, self._shard, int(snapshot.data), self._files, links=True)
 
     def kill(self) -> None:
-        """Stop at once."""
+        """Stop immediately."""
         self._stopped = True
         if self._task is not None:
             self._task.cancel()
 
     async def close(self) -> None:
-        """Stop, and release what was fetched."""
+        """Stop, and discard any fetched state."""
         self.kill()
         await finished([self._task])
         if self._staged is not None:

@@ -1,9 +1,11 @@
-"""When the replicas of a node make log entries of their queued commands: all in one turn.
+"""Implements group commit for a node. In each *turn*, all replicas convert their queued commands into log entries.
 
-An entry costs its write, sync, messages and engine batch whatever it holds. So turns keep a gap while the core is full
-(`pacing`). The entries of a turn share one frame to each other node, and their syncs begin together.
+An entry has a fixed cost for its write, sync, messages and engine batch, regardless of its contents. So turns are
+spaced apart by a *gap* while the CPU core is saturated (`pacing`). The entries of a turn share one frame to each peer,
+and their syncs start together.
 
-Invariant: without a gap a turn waits for no timer, but only while each iteration of the loop brings more commands.
+Invariant: without a gap, a turn never waits for a timer. It is postponed only while each iteration of the event loop
+brings more commands.
 """
 
 from __future__ import annotations
@@ -28,40 +30,40 @@ if TYPE_CHECKING:
     from shardforge.shard.replica.replica import Replica
 
 PATIENCE_NS: Final = 2_000_000
-"""While commands keep coming a turn is put off, but for this long at most."""
+"""The maximum time for which a turn is postponed while commands keep arriving."""
 FULL_NS: Final = 1_000_000_000
 
 
 class Turns:
-    """The turns of one node."""
+    """Schedules the turns of one node."""
 
     def __init__(self, clock: Clock, make_entries: Callable[[], None]) -> None:
         self.on_turn: Callable[[], None] = lambda: None
-        """This is called when a turn begins, and may still queue commands for it."""
+        """Called when a turn starts. It may still queue commands for that turn."""
         self.is_alone: Callable[[], bool] = lambda: False
-        """Whether the process knows of no other."""
+        """Whether the process knows of no other process."""
         self.gap_ns = 0
         self._several_entries = False
-        """Whether a turn since the last tick had commands of several shards."""
+        """Whether any turn since the last tick had commands for several shards."""
         self._clock = clock
         self._make_entries = make_entries
         self._replicas: dict[Replica, int] = {}
-        """The replicas with queued commands, each with the time since which its first command may have waited."""
+        """The replicas with queued commands, each with the earliest time its first command may have arrived."""
         self._wanted = self._open = self._late_company = False
         self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
         self._commands = self._commands_before = 0
-        """The number of commands that have asked for the next turn, and for the last one."""
+        """The number of commands that have requested the next turn, and the same for the previous turn."""
         self._full_until_ns = 0
         self._reading = (0, 0)
-        """When the busy time was last read, and how much it was."""
+        """When the CPU busy time was last read, and its value."""
 
     @property
     def gathers_most(self) -> bool:
-        """Whether the gap has been at its longest within the last second. The process is then a full leader."""
+        """Whether the gap reached its maximum within the last second, which means that the process is saturated."""
         return self._clock.monotonic_ns() < self._full_until_ns
 
     def want(self) -> None:
-        """Have a turn begin soon."""
+        """Schedule a turn soon."""
         self._commands += 1
         if not self._wanted:
             self._wanted, self._wanted_ns = True, self._clock.monotonic_ns()
@@ -70,17 +72,17 @@ class Turns:
             self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
 
     def join(self, replica: Replica) -> None:
-        """Let a replica that has queued a command take part in the next turn."""
+        """Add a replica that has queued a command to the next turn."""
         self._replicas.setdefault(replica, self._turn_ns - self.gap_ns if self._open else self._turn_ns)
         if not self._open:
             self.want()
 
     def reopen(self) -> None:
-        """Open the last turn again until `release`, for the commits whose timestamps have just come."""
+        """Reopen the last turn until `release`, for the commits whose timestamps have just arrived."""
         self._open = True
 
     def release(self) -> None:
-        """Let the replicas make their entries."""
+        """End the turn, and let the replicas create their entries."""
         replicas, self._replicas, self._open = self._replicas, {}, False
         self._several_entries = self._several_entries or len(replicas) > 1
         sizes = {replica: replica.queued_bytes() for replica in replicas} if self.gap_ns and len(replicas) > 1 else {}
@@ -98,7 +100,7 @@ class Turns:
         if now_ns - self._tick_ns >= TICK_NS:
             self._tick(now_ns)
         left_ns = self._turn_ns + self.gap_ns - now_ns
-        if left_ns * 2 > STEP_NS:  # timers count whole milliseconds
+        if left_ns * 2 > STEP_NS:  # timers have millisecond resolution
             asyncio.get_running_loop().call_later(left_ns / 1e9, self._end_gap)
         elif self._commands > seen and now_ns - self._wanted_ns < PATIENCE_NS:
             asyncio.get_running_loop().call_soon(self._consider, self._commands)
@@ -107,11 +109,10 @@ class Turns:
 
     def _tick(self, now_ns: int) -> None:
         share = 0.0
-        # One entry without any message costs less than the idle time of a gap.
+        # A single entry that needs no messages costs less than idling through a gap.
         is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
-        if (
-            is_costly and self._late_company
-        ):  # otherwise the share does not matter, and a lone client is spared the system calls
+        # The busy share matters only in this case. Skipping it otherwise saves a single client the system calls.
+        if is_costly and self._late_company:
             before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
             share = (self._reading[1] - before[1]) / (now_ns - before[0])
         self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)

@@ -1,14 +1,17 @@
-"""Lets the processes of a machine read the copies that lie on it (docs/internals/copies.md).
+"""Lets each process of a machine read any replica on that machine (docs/internals/copies.md).
 
-    copies          the one entry for transactions: snapshots, and copies that are ready for them
-    snapshots       the controller's last timestamp, from shared memory or by one question for the whole machine
-    read_indexes    fetches a follower's read index, and waits until that is applied
-    commit_ends     waits on a busy leader's board for the commits that hide a key
-    mirrors         opens the replicas of other processes, and closes those that do not pay
-    loans           the owner's side: it posts a replica's writes, pending commits and lease
-    checkpoints     links to a replica's files, which a bulk worker reads
-    rounds          one question for all who have come before it leaves
-    machine         the other processes, as this one sees them
+A replica that is read instead of the shard's leader is called a *copy*. A copy that belongs to another process is read
+through a *mirror*.
 
-Invariant: no process waits for another one without a limit. After that limit it calls the leader.
+    copies          the entry point for transactions: snapshots, and copies that can serve them
+    snapshots       gets the controller's last timestamp, from shared memory or with one request per machine
+    read_indexes    fetches a follower's read index, and waits until it is applied
+    commit_ends     polls a busy leader's shared memory until the commits that block a read have ended
+    mirrors         opens the replicas of other processes, and closes those that are not worth their cost
+    loans           the owner's side: publishes a replica's writes, pending commits and lease
+    checkpoints     creates hard links to a replica's files for a bulk worker
+    rounds          batches concurrent callers into one request
+    machine         the other processes of this machine
+
+Invariant: every wait for another process has a timeout, after which the reader falls back to calling the leader.
 """

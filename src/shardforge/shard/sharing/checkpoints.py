@@ -1,6 +1,6 @@
-"""Gives a worker links to the files of a replica on this machine, whichever process owns it.
+"""Gives a bulk worker a checkpoint (hard links to the files) of a replica in any process on this machine.
 
-Fetching a table's versions from the leader instead costs ten times as much, and as much disk as the table.
+Fetching a table's versions from the leader instead costs ten times as much, and needs as much disk space as the table.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from shardforge.storage.files import failure
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
-    """The arguments of `Checkpoints.make`, for another process."""
+    """The arguments of `Checkpoints.make`, as sent to another process."""
 
     shard: ShardDescriptor
     rows: list[Bounds]
@@ -41,7 +41,7 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Checkpoints:
-    """The checkpoints that one process makes, for itself and for the others of its machine."""
+    """Creates checkpoints for this process and for the other processes of its machine."""
 
     def __init__(self, client: ShardClient, calls: Calls, blocking: Blocking, machine: Machine | None) -> None:
         self._client = client
@@ -52,10 +52,11 @@ class Checkpoints:
             calls.answer(LINK, self._on_link)
 
     async def make(self, shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, folder: Path) -> bool:
-        """Make a folder with every commit up to a timestamp. Return False if no replica here has all rows soon.
+        """Create a checkpoint in `folder` with every commit up to `timestamp`.
 
-        `rows` are the spans of one index, and only they are sure to be current. Without spans, everything is.
-        Raises what `Shard.ask` does, and StorageError.
+        Return False if no replica on this machine has all rows in time. `rows` are the spans of one index, and only
+        they are guaranteed to be current. If `rows` is empty, everything is. Raises the errors of `Shard.ask`, and
+        StorageError.
         """
         if self._machine is None or self._client.host.find(shard.id) is not None:
             return await self._own(shard, rows, timestamp, folder)
@@ -74,7 +75,7 @@ class Checkpoints:
             return False
         engine = replica.machine.engine
 
-        def is_unchanged() -> bool:  # one that was split, replaced or removed meanwhile has let go of rows
+        def is_unchanged() -> bool:  # a replica that was split, replaced or removed meanwhile has dropped rows
             is_same = replica.machine.engine is engine and replica.descriptor.epoch == shard.descriptor.epoch
             return replica.is_whole and is_same
 
@@ -89,7 +90,7 @@ class Checkpoints:
         shard, folder = self._client.router.shard_of(wanted.shard.span.start), Path(wanted.folder)
         if (shard.id, shard.descriptor.epoch) != (wanted.shard.id, wanted.shard.epoch):
             return False
-        # The job may end and remove its folder meanwhile, and RocksDB's error would look like damage.
+        # Use a sibling folder: if the job ended and removed its own, RocksDB's error would look like corruption.
         beside = folder.parent.with_name(f"{folder.parent.name}.{folder.name}")
         try:
             if is_made := await self._own(shard, wanted.rows, wanted.timestamp, beside):

@@ -1,7 +1,9 @@
-"""A reader that meets a pending commit of a busy leader on its machine watches the board until the commit has ended.
+"""Lets a reader wait for a busy local leader's pending commits by polling shared memory instead of calling it.
 
-A call would wait for the same commit, and would cost the leader time when it has the least.
-Invariant: this only delays a reader. Afterwards it asks its copy again, and calls the leader if that still declines.
+A call would wait for the same commits, and would add load to the leader when it is busiest.
+
+Invariant: this only delays a reader. Afterwards the reader retries its local copy, and calls the leader if the copy
+still cannot serve the read.
 """
 
 from __future__ import annotations
@@ -16,15 +18,15 @@ from shardforge.shard.calls.replies import Later
 from shardforge.shard.copies.mirror import LeaderMirror
 
 BUSY_COMMITS: Final = 4
-"""A leader with fewer pending commits is called, because its answer comes sooner than the next look."""
+"""A leader with fewer pending commits is called instead, because it responds sooner than the next poll."""
 LOOK_SECONDS: Final = 0.001
 PATIENCE_NS: Final = 50_000_000
 AVOIDED_NS: Final = 1_000_000_000
-"""After a wait in vain, readers call the leader at once for this long."""
+"""After a wait times out, readers call the leader directly for this long."""
 
 
 class CommitEnds:
-    """The waits of one process."""
+    """Runs one process's waits for pending commits."""
 
     def __init__(self, clock: Clock, tasks: Tasks) -> None:
         self._clock = clock
@@ -32,7 +34,7 @@ class CommitEnds:
         self._avoided_until_ns = 0
 
     def watch(self, mirror: LeaderMirror, timestamp: int) -> Later[Done] | None:
-        """Return the end of the commits that may hide keys at a timestamp, or None if a call is better."""
+        """Return a future for the end of the commits that block reads at `timestamp`, or None to call instead."""
         txns = mirror.pending_below(timestamp)
         if len(txns) < BUSY_COMMITS or self._clock.monotonic_ns() < self._avoided_until_ns:
             return None

@@ -1,4 +1,4 @@
-"""What transactions ask for in order to read on their own machine: a snapshot, and copies that are open at it."""
+"""Provides what transactions need to read on their own machine: a snapshot, and local replicas that can serve it."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from shardforge.shard.sharing.read_indexes import ReadIndexes
 from shardforge.shard.sharing.snapshots import SnapshotSource
 
 OWN_MISSES: Final = 2
-"""A process reads its own follower from its second read of the shard on."""
+"""A process starts reading its own follower on its second read of the shard."""
 STREAK_MAX: Final = 16
 
 
 class Copies:
-    """The copies that one process reads, and those that it lends."""
+    """Manages the local replicas ("copies") that one process reads, and those that it shares with other processes."""
 
     def __init__(
         self, leaders: Leaders, authority: Authority, calls: Calls, mirroring: Mirroring | None, tasks: Tasks
@@ -52,7 +52,7 @@ class Copies:
             self._loans = Loans(leaders, mirroring.machine.own, calls, tasks)
         self._last_read: Shard | None = None
         self._streak = 0
-        """It rises while single keys are read in the same shard, and falls while the shard changes."""
+        """Rises while single-key reads go to the same shard, and falls when they switch shards."""
         client.on_miss = self._on_miss
         authority.on_begin = self._on_controller
         leaders.handle(AskSnapshot.answered_by(self._on_snapshot))
@@ -60,11 +60,11 @@ class Copies:
     # ---- snapshots -------------------------------------------------------------------------------
 
     def try_snapshot(self) -> Timestamp:
-        """Return a timestamp that no acknowledged commit exceeds, or 0 if that takes a message."""
+        """Return a timestamp at or above every acknowledged commit, or 0 if that would require a message."""
         return self._snapshots.try_now()
 
     def ask_for_snapshot(self) -> Later[SnapshotTime]:
-        """Ask for such a timestamp. The outcome is 57P03 if there is no controller for long."""
+        """Request a snapshot timestamp. The outcome is 57P03 if there is no controller for too long."""
         return self._snapshots.rounds.join()
 
     def _on_snapshot(self, _meta: Leader, call: AskSnapshot) -> SnapshotTime:
@@ -77,13 +77,17 @@ class Copies:
 
     def _on_controller(self, state: ControllerState) -> None:
         if self._machine is not None:
-            state.timestamps.watch(self._machine.own.post_timestamp)  # first, because the lease vouches for it
+            # first, because publishing the lease marks the timestamp as valid.
+            state.timestamps.watch(self._machine.own.post_timestamp)
             state.lease.watch(self._machine.own.post_lease)
 
     # ---- copies ----------------------------------------------------------------------------------
 
     def prepare(self, shard: Shard, timestamp: int) -> Later[Done] | None:
-        """Begin to get what a shard's copy lacks at a timestamp. None: it lacks nothing, or the leader is quicker."""
+        """Start making a shard's copy readable at a timestamp.
+
+        Return None if it already is, or the leader is faster.
+        """
         copy = shard.copy
         if copy is None:
             return None
@@ -96,9 +100,10 @@ class Copies:
         return self._indexes.fetch(shard, timestamp)
 
     def is_better_than_a_call(self, shard: Shard) -> bool:
-        """Whether a query that one call would answer should read the shard's copy instead.
+        """Whether a query that needs only one call should read the shard's copy instead.
 
-        A follower needs a snapshot and a read index first. That pays only if other statements share both.
+        Reading a follower requires a snapshot and a read index first. That is worthwhile only if other statements share
+        both.
         """
         self._streak = min(self._streak + 1, STREAK_MAX) if shard is self._last_read else max(self._streak - 1, 0)
         self._last_read, copy = shard, shard.copy
@@ -110,7 +115,7 @@ class Copies:
         return False
 
     def _on_miss(self, shard: Shard) -> None:
-        """Count a read that has found no copy, and open one if such reads are frequent."""
+        """Count a read that found no copy, and open one if such reads are frequent."""
         shard.misses += 1
         if shard.misses < OWN_MISSES or not shard.tenure or shard.retired:
             return
@@ -122,15 +127,15 @@ class Copies:
                 self._mirrors.want(shard)
             shard.missed_ns = now_ns
 
-    # ---- figures ---------------------------------------------------------------------------------
+    # ---- metrics ---------------------------------------------------------------------------------
 
     @property
     def memory(self) -> int:
-        """The bytes of the mirrors and of the shared memory."""
+        """The bytes used by the mirrors and the shared memory."""
         return 0 if self._mirrors is None else self._mirrors.memory
 
     def metrics(self) -> dict[str, int]:
-        """Return the figures for monitoring."""
+        """Return the metrics for monitoring."""
         return {
             "mirrors": 0 if self._mirrors is None else self._mirrors.count,
             "replicas_lent": 0 if self._loans is None else self._loans.count,

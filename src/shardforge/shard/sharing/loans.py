@@ -1,7 +1,10 @@
-"""The owner's side of mirrors. While a replica is *lent*, its engine shows its writes, and a board has its notes.
+"""Implements *loans*: the owner's side of sharing a replica with the other processes of its machine.
 
-A loan costs a system call for each entry, so it lasts only while somebody asks for it.
-Invariant: a loan ends before anything happens to its replica that the notes cannot tell.
+While a replica is *lent*, its engine makes its writes visible to mirrors, and the owner publishes notes about them on a
+board in shared memory (`shard/copies/boards.py`). A loan costs one system call per entry, so it lasts only while
+readers renew it.
+
+Invariant: a loan ends before its replica changes in any way that the notes cannot describe.
 """
 
 from __future__ import annotations
@@ -27,19 +30,19 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.application import Application
 
 LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0)
-"""Asks for a replica of a shard in an epoch. The last number is the tenure in which it has to lead, or 0."""
+"""Requests a loan of a shard's replica at an epoch. The last argument is the tenure in which it must lead, or 0."""
 KEEP: Final = Method("copies.keep", ShardId, NOTHING, 1.0)
-"""Says that a mirror of a shard is still open."""
+"""Renews a loan, because a mirror of the shard is still open."""
 LOAN_SECONDS: Final = 10
-"""A loan ends this long after the last word of its readers."""
+"""A loan ends this long after its last renewal."""
 UNFLUSHED_BYTES_MAX: Final = 1 << 20
-"""A new mirror reads all that is not flushed, and keeps its event loop meanwhile."""
+"""Flush before lending if more than this is unflushed. A new mirror blocks its event loop while it reads that data."""
 NOTED_BYTES_MAX: Final = limits.declare(__name__, "NOTED_BYTES_MAX", 64 << 10, small=600)
-"""The note of a larger batch has no values, or a few such notes would fill the ring."""
+"""The note for a larger batch omits the values, because a few such notes would fill the ring."""
 
 
 class Loan:
-    """One replica on one board."""
+    """The loan of one replica, which uses one board."""
 
     def __init__(self, replica: Replica, leader: Leader | None, board: Board, number: int) -> None:
         self.replica = replica
@@ -48,7 +51,7 @@ class Loan:
         self.number = number
         self.seconds_left = LOAN_SECONDS
         self.is_flushed = False
-        """Whether mirrors can see what was written before the loan."""
+        """Whether the writes from before the loan are flushed, and so visible to mirrors."""
         self.is_over = False
         self._engine = replica.machine.engine
         self.name = self._engine.begin_showing()
@@ -59,7 +62,7 @@ class Loan:
             leader.lease.watch(board.post_lease)
 
     def end(self) -> None:
-        """Withdraw the board first, so that no reader trusts what follows."""
+        """End the loan. The board is invalidated first, so that no reader trusts the replica afterwards."""
         if self.is_over:
             return
         self.is_over = True
@@ -77,7 +80,7 @@ class _Writes(WriteWatcher):
 
     def writing(self, index: int, application: Application, size: int) -> None:
         board = self._loan.board
-        # A bulk's versions may be older than the engine's, and an assembled value may be a stub.
+        # Bulk versions may be older than the engine's, and an assembled value may be a stub, so neither is published.
         is_small = size <= NOTED_BYTES_MAX and not application.is_bulk and not application.assembled
         commits = [(versions.timestamp, versions.writes) for versions in application.versions] if is_small else None
         if commits is None or application.purged or not board.try_post(WRITING, index, size, commits):
@@ -128,7 +131,7 @@ class Loans:
         return len([loan for loan in self._loans.values() if not loan.is_over])
 
     def _may_lend(self, replica: Replica) -> bool:
-        """On a disk that is short of room, RocksDB's log must not be what fills it."""
+        """Whether a replica is healthy and the disk has space. A loan enables RocksDB's log, which must not fill it."""
         is_sound = replica.is_whole and replica.id not in self._host.frozen and not quarantine_of(self._host, replica)
         return is_sound and not self._host.lacks_space()
 
@@ -160,7 +163,7 @@ class Loans:
         return Lent(loan.name, loan.number, loan.board.generation, loan.board.end, machine.applied, commits, footprints)
 
     def _loan_of(self, replica: Replica, leader: Leader | None) -> Loan:
-        """Return the replica's loan. Begin one unless the present one will do. Raises StorageError."""
+        """Return the replica's loan, starting a new one unless the current one is suitable. Raises StorageError."""
         loan = self._loans.get(replica.id)
         if loan is not None:
             is_same = loan.replica is replica and (leader is None or leader is loan.leader)
@@ -170,7 +173,7 @@ class Loans:
             loan.end()
         used = {one.number for one in self._loans.values() if not one.is_over}
         free = [number for number in range(len(self._page.boards)) if number not in used]
-        # A batch that a thread is writing was not announced.
+        # A batch that a thread is already writing was not announced on the board.
         if not free or replica.machine.writing_in_steps or not self._may_lend(replica):
             raise _refusal(replica.id)
         loan = self._loans[replica.id] = Loan(replica, leader, self._page.boards[free[0]], free[0])

@@ -1,4 +1,4 @@
-"""The processes of a machine, as one of them sees the others."""
+"""Gives a process access to the shared-memory pages of all processes on its machine."""
 
 from __future__ import annotations
 
@@ -15,21 +15,22 @@ from shardforge.storage.engine import MirrorEngine
 NAME_BITS: Final = 62
 
 type OpenMirror = Callable[[NodeId, ShardId, str], MirrorEngine]
-"""Opens the engine that an owner shows under a name. It blocks, and raises StorageError."""
+"""Opens the engine that an owner shares under a given name. It blocks, and raises StorageError."""
 
 
 class Machine:
     """A machine whose processes share memory."""
 
     def __init__(self, node: NodeId, memory: MachineMemory, name: int) -> None:
-        """This takes the process's page over, so it must come before the process opens its replicas.
+        """Take over this process's page. This must happen before the process opens its replicas.
 
-        `name` is a random number of `NAME_BITS` bits. So no board has the generation of one on a cloned machine.
+        `name` is a random number of `NAME_BITS` bits. It seeds the boards' generations, so that they differ from those
+        on a cloned machine.
         """
         self.pages = [Page(page) for page in memory.pages]
         self.own = self.pages[memory.place]
         self.first = self.pages[0]
-        """The page of the first process, which alone can be the controller."""
+        """The page of the machine's first process, which is the only one that can be the controller."""
         self.bytes = len(memory.pages[memory.place])
         self.own.take_over(node, name)
 
@@ -38,12 +39,12 @@ class Machine:
         return next((page for page in self.pages if page.node == node and page is not self.own), None)
 
     def others_asked_ns(self) -> int:
-        """Return when another process has last asked for a snapshot."""
+        """Return when any other process last requested a snapshot."""
         return max([page.asked_ns for page in self.pages if page is not self.own], default=0)
 
 
 async def owner_of(machine: Machine, shard: Shard) -> NodeId | None:
-    """Return the process of a machine that has a replica of a shard, and best its leader."""
+    """Return a process on this machine that has a replica of the shard, preferably its leader."""
     if machine.page_of(shard.node) is not None:
         return shard.node
     members = (await shard.ask(Describe())).members

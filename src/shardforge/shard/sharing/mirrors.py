@@ -1,6 +1,7 @@
-"""Opens mirrors of the shards that a process often reads, keeps them near their owners, and closes them again.
+"""Opens, updates and closes *mirrors*: readers for frequently read replicas of other processes on this machine.
 
-A mirror pays for every write of its shard, and holds memory and files. So it stays only while it is read enough.
+A mirror has to process every write to its shard, and holds memory and open files. So it is kept only while it is read
+often enough.
 """
 
 from __future__ import annotations
@@ -25,29 +26,29 @@ from shardforge.storage.newest_cache import NewestCache
 
 MIRRORS_MAX: Final = 32
 LOOK_SECONDS: Final = 0.1
-"""A mirror reads its notes this often, so that the ring does not overtake it."""
+"""The interval at which a mirror reads its notes, so that the ring buffer does not overwrite them first."""
 PERIOD_LOOKS: Final = 30
-"""After this many looks it renews its loan, lets go of files that were removed, and is judged."""
+"""After this many polls, a mirror renews its loan, releases deleted files, and has its benefit evaluated."""
 IDLE_PERIODS_MAX: Final = 10
 KEYS_A_READ: Final = 10
-"""Following this many written keys costs as much as the call that one read saves."""
+"""Processing this many written keys costs as much as the call that one read saves."""
 FREE_KEYS: Final = 3_000
-"""A mirror may follow this many keys in a period without any read."""
+"""The number of written keys that a mirror may process per period without any reads."""
 PAUSES: Final = Backoff(1.0, 30.0)
-"""Between two mirrors of a shard. The pause grows while they cost too much, or nobody on this machine can lend one."""
+"""The backoff before a shard's mirror is reopened. It grows while mirrors cost too much or no process can lend one."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class Mirroring(NamedTuple):
-    """What a process needs in order to read the replicas of the others on its machine."""
+    """What a process needs to read the replicas of the other processes on its machine."""
 
     machine: Machine
     open: OpenMirror
     bytes_max: int
-    """The memory of all its mirrors."""
+    """The memory limit for all of the process's mirrors."""
     misses: int = 16
-    """A mirror is opened when the process has read its shard this often within a second."""
+    """A mirror is opened when the process reads its shard this many times within a second."""
 
 
 class Mirrors:
@@ -72,12 +73,12 @@ class Mirrors:
         self._with = mirroring
         self._tasks = tasks
         self._pauses: dict[ShardId, float] = {}
-        """The last pause of each shard whose mirrors have not paid lately."""
+        """The last backoff of each shard whose recent mirrors were not worth their cost."""
         self._busy: set[Shard] = set()
-        """The shards whose mirrors are open, are being opened, or must not be opened yet."""
+        """The shards whose mirrors are open, opening, or in backoff."""
         self._places = MIRRORS_MAX
         self._usage: dict[Mirror, int] = {}
-        """The bytes of each open mirror."""
+        """The memory usage of each open mirror."""
 
     @property
     def count(self) -> int:
@@ -86,11 +87,11 @@ class Mirrors:
 
     @property
     def memory(self) -> int:
-        """The bytes of all mirrors, and of this process's page."""
+        """The bytes used by all mirrors and by this process's shared-memory page."""
         return self._with.machine.bytes + sum(self._usage.values())
 
     def want(self, shard: Shard) -> None:
-        """Begin to open a mirror of a shard, if there is room for one."""
+        """Start opening a mirror of a shard, unless the limit on mirrors is reached."""
         if shard not in self._busy and self._places:
             self._busy.add(shard)
             self._places -= 1
@@ -103,8 +104,9 @@ class Mirrors:
             is_wanted = owner is not None and await self._keep(shard, await self._open(shard, owner))
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
-            is_wanted = not isinstance(error, DatabaseError) or error.sqlstate != "53000"  # open files stay short
-        except Exception:  # the shard must still get another mirror later
+            # A shortage of open files is likely to persist.
+            is_wanted = not isinstance(error, DatabaseError) or error.sqlstate != "53000"
+        except Exception:  # the shard must remain eligible for another mirror
             log.exception("the mirror of shard %d has ended on an internal error", shard.id)
             is_wanted = False
         self._places += 1
@@ -129,7 +131,7 @@ class Mirrors:
         return Mirror(owner, lent, board, engine, cache)
 
     async def _keep(self, shard: Shard, mirror: Mirror) -> bool:
-        """Let a mirror be read until it ends, and close it. Return False if it was not worth its cost."""
+        """Serve reads from a mirror until it ends, then close it. Return False if it was not worth its cost."""
         try:
             if not shard.retired and mirror.catch_up():
                 shard.copy = mirror
@@ -154,7 +156,7 @@ class Mirrors:
             mirror.engine.close()
 
     async def _follow(self, shard: Shard, mirror: Mirror) -> None:
-        """Keep a mirror near its owner for one period, or until it ends."""
+        """Keep a mirror up to date for one period, or until it ends."""
         for look in range(1, PERIOD_LOOKS + 1):
             await self._clock.sleep(LOOK_SECONDS)
             mirror.read_notes()
@@ -164,4 +166,4 @@ class Mirrors:
                 return
             self._usage[mirror] = usage = mirror.engine.memory()
             if self.memory > self._with.bytes_max and usage == max(self._usage.values()):
-                mirror.give_up()  # the owner flushes for the next one, which then begins small
+                mirror.give_up()  # the owner flushes before the next loan, so the next mirror starts small

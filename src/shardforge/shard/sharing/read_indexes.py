@@ -1,6 +1,7 @@
-"""Fetches the read index of a follower on this machine, and waits until the follower has applied it.
+"""Fetches the read index for a follower on this machine, and waits until the follower has applied it.
 
-Only the follower's own process asks the leader. The other processes ask that one, so a machine shares one question.
+Only the process that owns the follower asks the leader. The other processes ask the owner, so a machine shares one
+request.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ APPLY_SECONDS: Final = 0.02
 OWNER_SECONDS: Final = 0.1
 """How long readers wait for another process of their machine."""
 AVOIDED_NS: Final = 1_000_000_000
-"""After a wait in vain, the readers of a copy call the leader at once for this long."""
+"""After a wait fails, the readers of a copy call the leader directly for this long."""
 
 READ_INDEX: Final = Method("copies.read_index", tuple[bytes, int, int], ReadIndex, OWNER_SECONDS)
-"""Asks an owner for a read index that it has applied. It names the shard's first key, the tenure and the timestamp."""
+"""Asks an owner for a read index that it has applied, given the shard's first key, the tenure and the timestamp."""
 APPLIED: Final = Method("copies.applied", tuple[int, int], NOTHING, OWNER_SECONDS)
-"""Asks an owner to answer when its replica of a shard has applied an entry."""
+"""Asks an owner to respond once its replica of a shard has applied an entry."""
 
 
 def _lagging() -> ConsensusError:
@@ -40,19 +41,22 @@ def _lagging() -> ConsensusError:
 
 
 class _Questions:
-    """The questions for one shard. They do not refer to its copy, because a closed mirror would keep its files."""
+    """The read index requests for one shard.
+
+    It does not reference the copy, which would keep a closed mirror's files.
+    """
 
     def __init__(self, owner: ReadIndexes, shard: Shard) -> None:
         self.rounds: Rounds[Done] = Rounds(owner.client.host.peers, partial(owner.begin_round, shard, self))
         self.wanted = 0
-        """The newest timestamp that somebody waits for."""
+        """The newest timestamp that a reader is waiting for."""
         self.asked = 0
-        """The timestamp that the last round will open."""
+        """The timestamp that the latest round will make readable."""
         self.avoided_until_ns = 0
 
 
 class ReadIndexes:
-    """The questions of one process."""
+    """Fetches read indexes for one process."""
 
     def __init__(self, client: ShardClient, oracle: Oracle, calls: Calls, clock: Clock, tasks: Tasks) -> None:
         self.client = client
@@ -65,7 +69,7 @@ class ReadIndexes:
         calls.answer(APPLIED, self._on_applied)
 
     def own_copy(self, shard: Shard) -> OwnCopy | None:
-        """Return the copy of a shard in this process. Make it first, if there is a follower that fits the handle."""
+        """Return the reader for this process's follower of a shard, creating it if the follower matches the handle."""
         if isinstance(shard.copy, OwnCopy) and shard.copy.is_usable:
             return shard.copy
         host = self.client.host
@@ -78,7 +82,7 @@ class ReadIndexes:
         return copy
 
     def fetch(self, shard: Shard, timestamp: int) -> Later[Done] | None:
-        """Return the end of an attempt to open a shard's copy for a timestamp, or None after a recent failure."""
+        """Try to make a shard's copy readable at a timestamp. Return a future, or None after a recent failure."""
         questions = self._questions.get(shard)
         if questions is None:
             shard.listeners.append(partial(self._forget, shard))
@@ -92,7 +96,7 @@ class ReadIndexes:
         del self._questions[shard]
 
     def begin_round(self, shard: Shard, questions: _Questions, reply: Reply[Done]) -> None:
-        """Serve all who wait for a copy. If a read index has come with their snapshot, only its entry is awaited."""
+        """Start one round for all waiters. If a read index came with their snapshot, just wait for its entry."""
         copy = shard.copy
         if copy is None or not copy.lacks_proof(questions.wanted):
             reply(DONE)
@@ -101,7 +105,7 @@ class ReadIndexes:
         questions.asked = self._oracle.last if offer is None else offer.timestamp
         ended: Later[Done] = Later()
         ended.settle_by(self._tasks.spawn(self._round(shard, copy, questions, Timestamp(questions.asked), offer)))
-        ended.then(lambda _: reply(DONE))  # after a failure, the readers' own calls find out what is wrong
+        ended.then(lambda _: reply(DONE))  # after a failure, the readers' own calls to the leader report the cause
 
     async def _round(
         self, shard: Shard, copy: Copy, questions: _Questions, timestamp: Timestamp, offer: ReadIndex | None
@@ -147,7 +151,7 @@ class ReadIndexes:
 
 
 async def _applied(machine: StateMachine, index: int) -> None:
-    """Return when a replica has applied an entry. Raises ConsensusError if that takes long."""
+    """Wait until a replica has applied an entry. Raises ConsensusError on timeout."""
     applied = Signal()
     if machine.when_applied(index, applied.send) and not await applied.wait(APPLY_SECONDS):
         raise _lagging()

@@ -1,4 +1,4 @@
-"""One question at a time for all who need its answer. Whoever comes after it has left waits for the next one."""
+"""Batches concurrent callers into shared requests (*rounds*). Callers that miss a round wait for the next one."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from shardforge.shard.calls.replies import Later, Reply
 from shardforge.shard.transport.peers import Peers
 
 OVERLAP_SECONDS: Final = 0.005
-"""The next question leaves this long after one that has no answer yet. So nobody waits for two long round trips."""
+"""The delay before a round is sent while an earlier one is unanswered, so no caller waits two long round trips."""
 UNDER_WAY_MAX: Final = 4
 
 
 class Rounds[T]:
-    """The questions of one kind."""
+    """The rounds for one kind of request."""
 
     def __init__(self, peers: Peers, ask: Callable[[Reply[T]], None]) -> None:
-        """`ask` sends a question, and gives its outcome to a reply."""
+        """`ask` sends a request, and passes its outcome to a callback."""
         self._peers = peers
         self._ask = ask
         self._next: list[Later[T]] = []
@@ -29,11 +29,11 @@ class Rounds[T]:
 
     @property
     def is_busy(self) -> bool:
-        """Whether somebody waits."""
+        """Whether any caller is waiting."""
         return len(self._next) > 0 or len(self._under_way) > 0
 
     def join(self) -> Later[T]:
-        """Return the outcome of a question that leaves after this call."""
+        """Return a future for the outcome of a request that is sent after this call."""
         waiter: Later[T] = Later()
         self._next.append(waiter)
         if len(self._next) == 1:
@@ -41,7 +41,7 @@ class Rounds[T]:
         return waiter
 
     def join_last(self) -> Later[T]:
-        """Return the outcome of the question that has left last, for a caller who knows that it will do."""
+        """Return a future for the most recently sent request. The caller must know that this one is recent enough."""
         if not self._under_way:
             return self.join()
         waiter: Later[T] = Later()

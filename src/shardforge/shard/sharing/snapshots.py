@@ -1,8 +1,8 @@
-"""Snapshots for statements: the controller's last timestamp, as it was at some moment after the statement began.
+"""Gets snapshot timestamps: the controller's last timestamp, read at some point after the statement started.
 
-On the controller's machine it stands in shared memory. Elsewhere it takes a question, which also fetches the read
-indexes of the shards that the controller's process leads. While several processes of a machine ask, the first process
-asks for all of them.
+On the controller's machine, that timestamp is in shared memory. Elsewhere it takes a request, which also fetches the
+read indexes of the shards that the controller's process leads. While several processes of a machine need snapshots, the
+first process makes the requests for all of them.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ from shardforge.shard.state.descriptor import META_START
 from shardforge.shard.transport.wire import decode, decoder_of, encode
 
 SNAPSHOT: Final = Method("copies.snapshot", list[CopyName], SnapshotTime, 0.1)
-"""Asks the machine's first process to ask the controller."""
+"""Asks the machine's first process to get a snapshot from the controller."""
 COMPANY_NS: Final = 5_000_000
-"""A process asks by way of the first one if another has asked within this time. A lone client saves that step."""
+"""A process goes through the first process only if another asked within this time. A single client skips that hop."""
 AVOIDED_NS: Final = 1_000_000_000
-"""A first process that has not answered in time is left out for this long."""
+"""A first process that did not respond in time is bypassed for this long."""
 SHARDS_MAX: Final = 16
 UNREAD_ROUNDS_MAX: Final = 32
-"""A shard's read index stops coming with the snapshots after this many of them without a read of its copy."""
+"""A shard's read index is no longer fetched with snapshots after this many rounds without a read of its copy."""
 
 _NAMES: Final = decoder_of(list[CopyName])
 _TIMES: Final = decoder_of(SnapshotTime)
 
 
 class _Followed:
-    """A copy whose read index comes with each snapshot."""
+    """A copy whose read index is fetched with each snapshot."""
 
     def __init__(self, shard: Shard) -> None:
         self.shard = shard
@@ -51,7 +51,7 @@ class _Followed:
 
 
 class SnapshotSource:
-    """The snapshots of one process."""
+    """Gets the snapshot timestamps for one process."""
 
     def __init__(self, client: ShardClient, oracle: Oracle, clock: Clock, machine: Machine | None) -> None:
         self.rounds: Rounds[SnapshotTime] = Rounds(client.host.peers, self._ask)
@@ -61,12 +61,12 @@ class SnapshotSource:
         self._machine = machine
         self._followed: list[_Followed] = []
         self._for_others: dict[CopyName, None] = {}
-        """The copies that other processes want read indexes for, in the next round."""
+        """The copies whose read indexes other processes have requested for the next round."""
         self._avoided_until_ns = 0
         client.network.serve(SNAPSHOT.name, self._on_question)
 
     def try_now(self) -> Timestamp:
-        """Return a snapshot if that takes no message, or else 0."""
+        """Return a snapshot timestamp if no message is needed, otherwise 0."""
         allocated = self._oracle.try_next()
         if allocated is not None:
             return allocated
@@ -77,7 +77,7 @@ class SnapshotSource:
         return Timestamp(last)
 
     def follow(self, shard: Shard) -> None:
-        """Have a copy's read index come with the next snapshots, if the controller's process leads its shard."""
+        """Fetch a copy's read index with future snapshots, if the controller's process leads its shard."""
         if shard.node == self._controller().node and all(one.shard is not shard for one in self._followed):
             self._followed = [*self._followed, _Followed(shard)][-SHARDS_MAX:]
 
@@ -99,7 +99,10 @@ class SnapshotSource:
             self._ask_controller(list(names), take)
 
     def _read_lately(self, names: dict[CopyName, None]) -> list[Shard]:
-        """Add the names of the copies that are followed, and return their shards. Drop those that nobody reads."""
+        """Add the followed copies to `names`, and return their shards.
+
+        Stop following copies that are not being read.
+        """
         kept: list[_Followed] = []
         for one in self._followed:
             shard, copy = one.shard, one.shard.copy
@@ -113,7 +116,7 @@ class SnapshotSource:
         return [one.shard for one in kept]
 
     def _first_process(self) -> NodeId:
-        """Note that this process asks. Return the machine's first process if that is to ask instead, or else 0."""
+        """Publish that this process is asking. Return the first process if the request should go through it, or 0."""
         machine = self._machine
         if machine is None:
             return NodeId(0)
@@ -148,7 +151,7 @@ class SnapshotSource:
             for shard in shards:
                 if shard.copy is not None and shard.id in outcome.indexes:
                     tenure, index = outcome.indexes[shard.id]
-                    if tenure == shard.tenure:  # another process may have asked under a later one, after a split
+                    if tenure == shard.tenure:  # another process may have asked under a later tenure, after a split
                         shard.copy.offer(index, self._oracle.hear)
         reply(outcome)
 

@@ -1,8 +1,8 @@
-"""This package transfers a replica's state to another node, for a follower that the log can no longer bring up to date.
+"""Transfers a replica's state to another node, for a follower that can no longer catch up from the log.
 
-The leader pins its engine's state (`pins`) and announces it. The follower pulls its files in checksummed pieces
-(`fetch`), no faster than its `Pace` allows. `transfer` defines the messages. `shard/host/snapshot_service.py`
-answers the pulls, and `shard/replica/staging.py` keeps the fetched engine until it is installed.
+The leader pins its engine's state (`pins`) and announces it. The follower pulls the files in checksummed pieces
+(`fetch`), rate-limited by its `Pace`. `transfer` defines the messages. `shard/host/snapshot_service.py` serves the
+pulls, and `shard/replica/staging.py` holds the fetched engine until it is installed.
 
-Invariant: a snapshot is installed whole or not at all. A transfer that breaks off resumes at the last piece.
+Invariant: a snapshot is installed atomically. An interrupted transfer resumes at the last piece.
 """

@@ -1,4 +1,4 @@
-"""The follower's side of a snapshot: pull a leader's pinned state piece by piece into a staged engine."""
+"""Implements the receiving side of a snapshot: pulls another node's pinned state into a staging engine."""
 
 from __future__ import annotations
 
@@ -37,36 +37,39 @@ from shardforge.storage.files import off_loop
 
 TIMEOUT_SECONDS = 5.0
 ATTEMPTS = 4
-"""The attempts at one piece, with pauses between them. After the last, the leader starts again with a newer state."""
+"""The maximum attempts for one piece. After the last one fails, the leader starts over with a newer state."""
 PAUSE_SECONDS = 0.25
 TAKEN_SECONDS = 0.5
 BESIDE_SECONDS = IDLE_SECONDS / 2
-"""Links take less time. A longer attempt would outlast the leader's state, and end at its next announcement."""
+"""The timeout for linking a local replica's files. A longer attempt would outlast the leader's pinned state.
+
+The leader's next announcement would then cancel it.
+"""
 _UNREADABLE = ("XX001", "58030")
-"""The SQLSTATEs of a file that is damaged, and of one that a disk does not give back."""
+"""The SQLSTATEs for a corrupt file and for a disk read error."""
 
 log = logging.getLogger("shardforge.shard")
 
 
 class Pace:
-    """Bytes a second on average for all who share it, so that copies leave room for clients. Times are monotonic."""
+    """A shared rate limiter in bytes per second, which leaves capacity for clients. Times are monotonic."""
 
     def __init__(self, bytes_per_second: float) -> None:
         self._rate = bytes_per_second
         self._free = 0.0
-        """When what was taken so far is paid for."""
+        """When the bytes transferred so far are paid off at the configured rate."""
 
     def wait(self, now: float) -> float:
-        """The seconds that the next piece has to wait."""
+        """Return how many seconds the next piece has to wait."""
         return max(0.0, self._free - now)
 
     def took(self, size: int, now: float) -> None:
-        """Count bytes that were taken. What was not used before is not saved up."""
+        """Account for transferred bytes. Unused capacity does not accumulate."""
         self._free = max(self._free, now) + size / self._rate
 
 
 class Staging(Protocol):
-    """Where a replica keeps a state that is on its way. `ShardFiles` is one."""
+    """Where a replica stages an incoming snapshot. `ShardFiles` implements this."""
 
     @property
     def kind(self) -> str: ...
@@ -81,11 +84,11 @@ class Fetch:
     def __init__(
         self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
     ) -> None:
-        """All its snapshots share the `pace`."""
+        """All snapshots share the rate limit `pace`."""
         self.siblings: Collection[NodeId] = ()
-        """The other processes of this machine, whose files can be linked."""
+        """The other processes of this machine, whose files can be hard-linked."""
         self.pulled: dict[ShardId, int] = {}
-        """The bytes that have arrived of each snapshot that is being pulled."""
+        """The bytes received so far for each snapshot that is being pulled."""
         self._pace = pace
         self._counters = counters
         self._network = network
@@ -93,9 +96,10 @@ class Fetch:
         self._clock = clock
 
     async def state(self, node: NodeId, shard: ShardId, pin: int, staging: Staging, *, links: bool = False) -> Engine:
-        """Return a staged engine with the state that `node` keeps as `pin`, or a later one. Raises DatabaseError.
+        """Return a staged engine with the state that `node` has pinned as `pin`, or a later one. Raises DatabaseError.
 
-        With `links`, it links the files of a sibling. A repair must not, because the damaged files may be the same.
+        With `links`, a sibling's files are hard-linked. A repair must not do that, because the sibling may share the
+        corrupt files.
         """
         self._counters.receiving += 1
         try:
@@ -111,7 +115,7 @@ class Fetch:
     async def present(
         self, nodes: Iterable[NodeId], shard: ShardId, staging: Staging, *, links: bool = False
     ) -> Engine:
-        """Return a staged engine with the present state of a shard, from the first of the nodes that has it whole."""
+        """Return a staged engine with a shard's current state, from the first of `nodes` that has a healthy replica."""
         refusal: DatabaseError = StorageError(f"no other node has shard {shard}", "55000")
         for node in nodes:
             try:
@@ -125,7 +129,7 @@ class Fetch:
     async def beside(
         self, members: Collection[int], shard: ShardId, staging: Staging, fits: Callable[[Engine], bool]
     ) -> Engine | None:
-        """Return a staged engine with a state that `fits`, if a member on this machine has one now or in a moment."""
+        """Return a staged engine from a member on this machine, if it has a state that `fits` now or shortly."""
         siblings = [node for node in self.siblings if node in members]
         try:
             async with asyncio.timeout(BESIDE_SECONDS):
@@ -145,7 +149,7 @@ class Fetch:
     # ---- files -----------------------------------------------------------------------------------
 
     async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging, links: bool) -> Engine | None:
-        """Return None where pairs have to be pulled instead."""
+        """Fetch the state as files. Return None if it has to be pulled as key-value pairs instead."""
         whole = pack(PullFiles(shard, pin, staging.kind))
         files = await self._ask(node, shard, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
         if not files:
@@ -156,13 +160,13 @@ class Fetch:
             for file in await self._on_disk(partial(target.begin, files, place)):
                 await self._pull_file(node, PullFile(shard, pin, file.name, 0), file, target)
             staged = await self._on_disk(target.finish)
-            with suppress(DatabaseError):  # the sender lets the files go by itself, a little later
+            with suppress(DatabaseError):  # otherwise the sender releases the files after a timeout
                 await self._network.call(node, TAKEN, whole, TAKEN_SECONDS)
         except BaseException as error:
             await self._blocking.run(target.drop)
             if not isinstance(error, DatabaseError) or error.sqlstate not in _UNREADABLE:
                 raise
-            # The sender reads pairs through its engine, which notices damage and has it repaired.
+            # The sender reads pairs through its engine, which detects the corruption and triggers a repair.
             log.warning("shard %d is pulled from node %d as pairs: %s", shard, node, error)
             return None
         return staged
@@ -190,7 +194,7 @@ class Fetch:
         return staged
 
     async def pull(self, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
-        """Fill `staged` with the pairs of the state that `node` keeps as `pin`. Raises DatabaseError."""
+        """Fill `staged` with the pairs of the state that `node` has pinned as `pin`. Raises DatabaseError."""
         after, last = b"", False
         while not last:
             pairs, last = await self._ask(node, shard, METHOD, pack(Pull(shard, pin, after)), unpack_piece)
@@ -201,7 +205,7 @@ class Fetch:
     async def _ask[T](
         self, node: NodeId, shard: ShardId, method: str, body: bytes, unpacked: Callable[[bytes], T]
     ) -> T:
-        """Make a call when the pace allows it, and repeat it if its answer is lost or damaged."""
+        """Make a rate-limited call, and retry it if its response is lost or corrupt."""
         for attempt in range(ATTEMPTS):
             await self._clock.sleep(self._pace.wait(self._now()))
             try:

@@ -1,4 +1,4 @@
-"""The sender's side of a snapshot: the states of one replica that other nodes are pulling."""
+"""Implements the sending side of a snapshot: keeps a replica's pinned states while other nodes pull them."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from shardforge.storage.file_sets import Export, ListedFile
 from shardforge.storage.files import off_loop
 
 IDLE_SECONDS = 10.0
-"""How long a pinned state that nobody pulls is kept."""
+"""How long a pinned state is kept without being pulled."""
 PULLED_SECONDS = 2.0
-"""How long a state is kept that was pulled to its end: its receiver is about to say that it has it."""
+"""How long a fully pulled state is kept. Its receiver is about to acknowledge it."""
 
 type Exporter = Callable[[str], Awaitable[Export | None]]
-"""Makes files of a kind, of the pinned state or a later one. None says that pairs have to be pulled instead."""
+"""Exports the pinned state, or a later one, as files of a given kind. None means that pairs must be pulled instead."""
 
 log = logging.getLogger("shardforge.shard")
 
@@ -35,25 +35,25 @@ class _Pinned:
     used_at: float
     exporter: Exporter | None
     export: asyncio.Task[Export | None] | None = None
-    """It outlives the call that has begun it, because a flush may take longer than a caller waits."""
+    """The export task. It outlives the call that started it, because a flush may exceed the caller's timeout."""
     busy: bool = False
     pulled: bool = False
     node: NodeId | None = None
-    """The node that pulls the state; None before its first call."""
+    """The node that is pulling the state, or None before its first call."""
 
     @property
     def exported(self) -> Export | None:
-        """Its files, once they are made."""
+        """The exported files, once they are ready."""
         return self.export.result() if self.export is not None and self.export.done() else None
 
     def forgotten(self, now: float) -> bool:
-        """Whether it is not pulled any more."""
+        """Whether the state has been unused for long enough to be released."""
         limit = PULLED_SECONDS if self.pulled else IDLE_SECONDS
         return not self.busy and now - self.used_at > limit
 
 
 class Pins:
-    """The pinned states. Each call for one raises StorageError 55000 when it is not kept any more."""
+    """One replica's pinned states. Calls for a state that was released raise StorageError 55000."""
 
     def __init__(self, blocking: Blocking, piece_bytes: int = PIECE_BYTES) -> None:
         self._blocking = blocking
@@ -63,7 +63,7 @@ class Pins:
         self._removals = Tasks()
 
     def pin(self, engine: Engine, now: float, exporter: Exporter | None = None) -> int:
-        """Keep the engine's present state, and return its number."""
+        """Pin the engine's current state, and return its number."""
         number = next(self._numbers)
         self._pinned[number] = _Pinned(engine.snapshot(), now, exporter)
         return number
@@ -85,14 +85,17 @@ class Pins:
             pinned.busy = False
 
     async def piece(self, number: int, after: bytes, node: NodeId, now: float) -> tuple[bytes, bool]:
-        """The next piece of pairs, and whether it is the last. Raises 55006: in use, 58030: the disk fails."""
+        """Return the next piece of pairs, and whether it is the last.
+
+        Raises 55006 if busy, or 58030 on a disk error.
+        """
         pinned = self._used(number, node, now)
         self._remove_files(pinned)
         piece, pinned.pulled = await self._read(pinned, partial(_read_pairs, pinned.state, after, self._piece_bytes))
         return piece, pinned.pulled
 
     async def files(self, number: int, kind: str, node: NodeId, now: float) -> list[ListedFile]:
-        """List the files of a state, which the first call makes. There are none if pairs have to be pulled."""
+        """List a state's files, exporting them on the first call. Return [] if pairs have to be pulled instead."""
         pinned = self._used(number, node, now)
         if pinned.exporter is None:
             return []
@@ -102,44 +105,45 @@ class Pins:
         return [] if export is None else list(export.files)
 
     def place(self, number: int, node: NodeId, now: float) -> str:
-        """Where the listed files of a state can be linked, or nothing."""
+        """Return the path from which a state's listed files can be hard-linked, or ""."""
         export = self._used(number, node, now).exported
         return "" if export is None else export.place
 
     async def file_piece(self, number: int, name: str, offset: int, node: NodeId, now: float) -> bytes:
-        """The piece of a listed file that begins at an offset. Raises as `piece`."""
+        """Return the piece of a listed file that starts at `offset`. Raises the same errors as `piece`."""
         pinned = self._used(number, node, now)
         export = pinned.exported
         size = None if export is None else dict(export.files).get(name)
         if export is None or size is None or not 0 <= offset <= size:
             raise StorageError("the snapshot has no such file", "55000")
-        wanted = min(self._piece_bytes, size - offset)  # a file of pieces may have grown since
+        # A file with pieces of a load may have grown since it was listed.
+        wanted = min(self._piece_bytes, size - offset)
         return await self._read(pinned, partial(_read_file, export, name, offset, wanted))
 
     def taken(self, number: int, node: NodeId, now: float) -> None:
-        """Note that a node has made an engine of a state's files."""
+        """Record that a node has built an engine from a state's files."""
         pinned = self._used(number, node, now)
         pinned.pulled = True
         self._remove_files(pinned)
 
     def pullers(self) -> set[NodeId]:
-        """The nodes that pull the states which are pinned now."""
+        """Return the nodes that are pulling the currently pinned states."""
         return {pinned.node for pinned in self._pinned.values() if pinned.node is not None}
 
     def expire(self, now: float) -> bool:
-        """Let go what nobody has pulled for a while, and return whether there was any."""
+        """Release the states that have not been pulled recently, and return whether there were any."""
         old = [number for number, pinned in self._pinned.items() if pinned.forgotten(now)]
         for number in old:
             self._release(number)
         return bool(old)
 
     def close(self) -> None:
-        """Let everything go."""
+        """Release all states."""
         for number in list(self._pinned):
             self._release(number)
 
     async def wait_for_removals(self) -> None:
-        """Return when the files of the states that were let go are removed."""
+        """Wait until the files of the released states are removed."""
         await self._removals.join()
 
     def _release(self, number: int) -> None:
@@ -163,7 +167,8 @@ class Pins:
 async def _exported(exporter: Exporter, kind: str) -> Export | None:
     try:
         return await exporter(kind)
-    except (StorageError, OSError) as error:  # pairs need no room, and no file that holds only what was removed
+    # Sending pairs needs no disk space, and no file that holds only removed data.
+    except (StorageError, OSError) as error:
         log.info("a snapshot is sent as pairs, because its files cannot be had: %s", error)
         return None
 

@@ -1,17 +1,19 @@
-"""The messages by which a replica's state goes to another node, in checksummed pieces.
+"""Defines the messages that transfer a replica's state to another node in checksummed pieces.
 
     leader                                         follower
     pin the engine's state   -- SNAPSHOT ------->
     make a checkpoint        <-- list the files --
     read a piece             <-- name, offset ----
-                             -- piece ---------->  check, write; again until the last one
-    remove the checkpoint    <-- taken -----------  open the files, and hand the message to the core
+                             -- piece ---------->  verify, write; repeat until the last one
+    remove the checkpoint    <-- taken -----------  open the files, and pass the message to the core
 
-The checkpoint is made on a thread, so its state may be later than the pinned one. Where files cannot be had, the
-follower pulls the pinned state as pairs in key order, which every kind of engine takes.
-Where another process of its machine has the shard, the follower links that one's files, and pulls only the small ones.
-A pull without an answer is repeated from the same place. The follower sets the pace: one piece is under way at a time.
-What nobody pulls is let go, and the follower is asked where it stands: its announcement, or its answer, may be lost.
+The checkpoint is made on a thread, so its state may be newer than the pinned one. If files are unavailable, the
+follower pulls the pinned state as key-value pairs in key order, which every kind of engine accepts. If another process
+on the follower's machine has the shard, the follower hard-links that process's files, and pulls only the small ones.
+
+An unanswered pull is retried from the same position. The follower controls the rate, with one piece in flight at a
+time. A state that is not being pulled is released and the follower is probed again, because the announcement or the
+response may have been lost.
 """
 
 from __future__ import annotations
@@ -28,19 +30,19 @@ from shardforge.ids import ShardId
 from shardforge.storage.engine import Pair
 
 METHOD = "snapshot"
-"""The call by which pieces of pairs are pulled."""
+"""The RPC that pulls a piece of key-value pairs."""
 LIST_FILES = "snapshot.files"
 FILE_PIECE = "snapshot.file-piece"
 TAKEN = "snapshot.taken"
-"""The calls by which files are pulled."""
+"""The RPCs that pull files."""
 PLACE = "snapshot.place"
-"""The call by which another process of the machine asks where it can link the files."""
+"""The RPC with which another process on the machine asks for the path from which to hard-link the files."""
 PRESENT = "present-state"
-"""The call by which a node has another one pin the present state of its replica of a shard; the answer names it."""
+"""The RPC that asks a node to pin the current state of its replica of a shard. It returns the pin's number."""
 PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 1 << 20, small=4096)
 _CHECKSUM_BYTES = 4
 START, END = b"\x00", b"\xff"
-"""Every key of an engine is between these."""
+"""Every engine key is between these bounds."""
 
 
 class Pull(msgspec.Struct, frozen=True, array_like=True):
@@ -52,7 +54,7 @@ class Pull(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PullFiles(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the list of a state's files, or says that they were taken. `kind` is that of the follower's engines."""
+    """Asks for a state's file list, or acknowledges the files. `kind` is the follower's kind of engine."""
 
     shard: ShardId
     pin: int
@@ -60,7 +62,7 @@ class PullFiles(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PullFile(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the piece of a file that begins at an offset."""
+    """Asks for the piece of a file that starts at an offset."""
 
     shard: ShardId
     pin: int
@@ -69,7 +71,7 @@ class PullFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True):
-    """`body` is the encoded pairs; `last`: nothing follows."""
+    """A piece of a snapshot. `body` holds the encoded pairs, and `last` marks the final piece."""
 
     body: bytes
     crc: int
@@ -78,18 +80,18 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class SnapshotCounters:
-    """Snapshots since the node started. One is sent when its last piece is, and received when that is written."""
+    """Snapshot counters since the node started. A snapshot counts once its last piece is sent or written."""
 
     received: int = 0
     received_bytes: int = 0
     receiving: int = 0
-    """How many are on their way here now."""
+    """The number of snapshots that are being received now."""
     sent: int = 0
     sent_bytes: int = 0
 
 
 def packed_pieces(pairs: Iterable[Pair], piece_bytes: int, head: Sequence[Pair] = ()) -> Iterator[tuple[bytes, bool]]:
-    """Pairs as pieces of about so many bytes that each begin with `head`, and whether each is the last."""
+    """Yield the pairs in pieces of about `piece_bytes`, each starting with `head`, and whether each is the last."""
     body, size = list(head), 0
     for pair in pairs:
         body.append(pair)
@@ -101,13 +103,13 @@ def packed_pieces(pairs: Iterable[Pair], piece_bytes: int, head: Sequence[Pair] 
 
 
 def pack_piece(pairs: Sequence[Pair], *, last: bool) -> bytes:
-    """Pairs as a call's answer."""
+    """Encode pairs as a checksummed piece."""
     body = msgspec.msgpack.encode(pairs)
     return msgspec.msgpack.encode(Piece(body, google_crc32c.value(body), last))
 
 
 def unpack_piece(answer: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
-    """The pairs of an answer, and whether they are the last. Raises StorageError XX001 when they were damaged."""
+    """Decode a piece into its pairs and whether it is the last. Raises StorageError XX001 if it is corrupt."""
     try:
         piece = msgspec.msgpack.decode(answer, type=Piece)
         if google_crc32c.value(piece.body) != piece.crc:
@@ -118,12 +120,12 @@ def unpack_piece(answer: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
 
 
 def packed_bytes(data: bytes) -> bytes:
-    """A piece of a file as a call's answer: its bytes, and then their checksum."""
+    """Encode a piece of a file as its bytes followed by their checksum."""
     return data + int(google_crc32c.value(data)).to_bytes(_CHECKSUM_BYTES)
 
 
 def unpack_bytes(answer: bytes) -> bytes:
-    """The piece of a file in an answer. Raises StorageError XX001 when it was damaged."""
+    """Verify and return the bytes of a file piece. Raises StorageError XX001 if it is corrupt."""
     data = answer[:-_CHECKSUM_BYTES]
     if answer[-_CHECKSUM_BYTES:] != google_crc32c.value(data).to_bytes(_CHECKSUM_BYTES):
         raise StorageError("a piece of a snapshot arrived damaged: wrong checksum", "XX001")

@@ -1,4 +1,4 @@
-"""What a shard makes of the parts of its neighbour that a merge brings. PURE."""
+"""Provides helpers for applying `Absorb` and `Merge`, which merge a shard's right neighbour into it. PURE."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Write
 
 ABSORBED_KEPT: Final = 100
-"""A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
+"""How many absorbed shards a shard remembers. Older ones have long been removed from all nodes."""
 
 
 def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
-    """The descriptor of a shard after a Merge."""
+    """Return the descriptor of a shard after a Merge."""
     absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
     span = shard.span.joined(command.span)
     return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
 
 
 def stretches_of(command: Absorb) -> list[Stretch]:
-    """Where a part of another shard has versions, remembered deletions, or intents that will link files."""
+    """Return the key ranges in which an `Absorb` adds versions, retained deletions, or intents for files."""
     found: list[Stretch] = []
     for kind in (b"v", b"t"):
         pairs = [pair for pair in command.pairs if pair[0].startswith(kind)]
@@ -40,12 +40,12 @@ def stretches_of(command: Absorb) -> list[Stretch]:
 
 
 def emptied_by(command: Absorb) -> list[Bounds]:
-    """The engine's spans that are emptied before the part is stored."""
+    """Return the engine spans to clear before the command's pairs are stored."""
     return mvcc.everything_of(command.span.start, command.span.end) if command.first else list(command.cleared)
 
 
 def outside(batch: Batch, spans: list[Bounds]) -> list[Write | Versions]:
-    """A batch without what earlier parts have put into some spans."""
+    """Return `batch` without the writes that earlier `Absorb` commands made in `spans`."""
     return [
         part for part in batch if isinstance(part, Versions) or not any(low <= part[0] < high for low, high in spans)
     ]

@@ -1,12 +1,13 @@
 """Applies an entry's commands to the engine.
 
-Applying an entry makes one engine batch, with the applied index inside. `apply` is a pure function of (engine, entry):
-every replica, and every replay after a crash, comes to the same batch and the same outcomes.
+Applying an entry produces one engine batch, which includes the applied index. `apply` is a pure function of the engine
+and the entry, so every replica, and every replay after a crash, produces the same batch and the same outcomes.
 
-A command that names the term of its pending commits is refused in an entry of any other term (rule R1): the leader
-that checked it is not the one that ordered it. In a shard that was split, one with a key outside the span is
-refused as well: it was meant for what is another shard by then. Within a Run of an old log, a command names the
-Run's `merge_attempt` instead.
+A command that carries the term of its pending commits is rejected in an entry of any other term, because a different
+leader validated it (rule R1). In a shard that was split, a command with a key outside the span is rejected too, because
+that key now belongs to another shard. Inside a `Run` of an old log, a command carries the Run's `merge_attempt` instead
+of a term.
+
 PURE.
 """
 
@@ -78,16 +79,16 @@ from shardforge.storage.engine import Engine, Outline, Write
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _APPLIED: Final = Outcome.APPLIED
-"""Compiled code would look the member up at each use."""
+"""Cached, because compiled code looks up an enum member on every use."""
 
 COMMITTED_KEYS_MANY = limits.declare(__name__, "COMMITTED_KEYS_MANY", 4000, small=3)
 """A command with more writes consists mostly of index entries, which the cache does not need."""
 CLEARED_KEYS_MAX = limits.declare(__name__, "CLEARED_KEYS_MAX", 2000, small=5)
-"""So many versions are removed one by one, because a range tombstone needs a flush and ends the shard's mirrors."""
+"""Up to this many versions are deleted individually, since a range tombstone needs a flush and ends all mirrors."""
 RESOLVED_BYTES_MANY = limits.declare(__name__, "RESOLVED_BYTES_MANY", 4096, small=100)
 RESOLVED_KEYS_MANY = limits.declare(__name__, "RESOLVED_KEYS_MANY", 100, small=2)
 REFUSED_KEPT = 100_000
-"""The applied state names the refused ones among so many commands of Runs."""
+"""The applied state lists the rejected commands among this many most recent commands of Runs."""
 
 type Prepared = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
 """Returns the values of a transaction's intents in a shard if they are in memory, or else None."""
@@ -98,10 +99,10 @@ def nothing_prepared(_: TxnId) -> None:
 
 
 class Application:
-    """One entry being applied: the engine batch it makes, and what readers must learn from it.
+    """Builds the engine batch for one entry, and collects the changes that readers must learn of.
 
-    `intents`, `parcels` and `records` hold what earlier commands of the same entry wrote, which the engine does not
-    show yet.
+    `_intents`, `_parcels` and `_records` hold the writes of earlier commands in the entry, which the engine lacks so
+    far.
     """
 
     def __init__(
@@ -115,9 +116,9 @@ class Application:
         sealed: bool = False,
         dirt: Dirt = UNKNOWN,
     ) -> None:
-        """`prepared` saves reading intents from the engine. What it returns must equal what the engine holds."""
+        """`prepared` avoids reading intents from the engine. Its results must match the engine's contents."""
         self.shard = shard
-        """The shard's descriptor as of this entry; None accepts any key."""
+        """The shard's descriptor as of this entry. If None, any key is accepted."""
         # A shard in its first epoch has always had this span, so no command can be meant for another shard.
         self._within = None if shard is None or shard.epoch == 1 else shard.span
         self.sealed = sealed
@@ -127,7 +128,7 @@ class Application:
         self.merged = False
         """Whether this entry has merged another shard into this one."""
         self.divided: list[Write] | None = None
-        """The writes that this entry's split adds to the batch. While this is None, a split is refused."""
+        """The writes that this entry's split adds to the batch. A split is rejected while this is None."""
         self._reader = reader
         self._prepared = prepared
         self.term = self._named = term
@@ -137,13 +138,13 @@ class Application:
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
         self.batch: list[Write | Versions] = []
         self.cleared: list[tuple[bytes, bytes]] = []
-        """The spans of the engine to empty before the batch is written. Emptying them again changes nothing."""
+        """The engine spans to clear before the batch is written. Clearing them is idempotent."""
         self.purged: list[bytes] = []
-        """The user keys whose versions the batch removes, all of them."""
+        """The user keys of which the batch removes all versions."""
         self.purged_accounts: list[bytes] = []
         """The indexes whose versions are among the `cleared` spans."""
         self.files: list[Ingest] = []
-        """The files to link into the engine before the batch is written. Linking them again changes nothing."""
+        """The files to link into the engine before the batch is written. Linking them is idempotent."""
         self.has_pieces = False
         self.versions: list[Versions] = []
         """The parts of `batch` that are versions."""
@@ -152,19 +153,19 @@ class Application:
         self.newest = 0
         """The newest of their timestamps."""
         self.stretches: list[Stretch] = []
-        """The versions that this entry brings besides `versions`: in files, or from another shard."""
+        """The key ranges of versions that this entry adds outside `versions`: in files, or from another shard."""
         self.is_bulk = False
-        """Whether `versions` add no keys to the cache, because they are many, or may not be the newest ones."""
+        """If true, `versions` add no keys to the cache, because they are too many or may not be the newest."""
         self.ahead: list[Fragment] = []
-        """The fragments that the engine may write ahead."""
+        """The fragments that the engine may write to their final location in advance."""
         self.assembled: list[tuple[bytes, bytes]] = []
-        """The keys whose value in `versions` may be a stub, each with the engine's key that was written ahead."""
+        """The keys whose value in `versions` may be a stub, each with the engine key that was written in advance."""
         self.gc_threshold = Timestamp(0)
         """The new value of `mvcc.gc_threshold`, if this entry changes it."""
         self.removed: list[Sequence[bytes]] = []
-        """The engine's keys that this entry removes, in lists of one kind each. They count towards a compaction."""
+        """The engine keys that this entry removes, in one list per kind. They count towards a compaction."""
         self.promised = 0
-        """By how many bytes this entry changes the size of the intents' values, which will be written again."""
+        """The change in the total size of intent values, which are written again on resolution."""
         self.ledger: Ledger | None = None
         """The new ledger, if this entry changes it."""
 
@@ -175,8 +176,8 @@ class Application:
         return _APPLY[type(command)](self, command)
 
     def finish(self, index: int) -> list[Write | Versions]:
-        """The batch, with the applied state in it."""
-        # RocksDB copies a batch when it grows, so what is small comes before a large value.
+        """Return the batch, including the applied state."""
+        # RocksDB copies a batch when it grows, so small writes go before any large value.
         self.batch.insert(0, mvcc.put_applied(encode_applied(self.state(index))))
         return self.batch
 
@@ -238,7 +239,7 @@ class Application:
         self.batch.append(put_parcel(txn, parcel))
 
     def _unpack_parcels(self, end: bytes = b"\xff") -> None:
-        """Make single intents of the keys below `end`, and drop the others."""
+        """Convert all parcels into per-key intents for the keys below `end`, and drop the other keys."""
         for parcel in ({one.txn: one for one in parcels_in(self._reader)} | self._parcels).values():
             if parcel is not None:
                 self._put_parcel(parcel.txn, None)
@@ -276,7 +277,7 @@ class Application:
             self._resolve_parcel(command, parcel)
             return _APPLIED
         self._resolve_intents(command)
-        if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
+        if before - self.promised >= RESOLVED_BYTES_MANY:  # smaller intents are usually removed before they are flushed
             self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
         return _APPLIED
 
@@ -316,11 +317,11 @@ class Application:
                 self.batch += [mvcc.put_piece(name, number, None) for number in range(found.pieces)]
             else:
                 writes.append((key, found.value))
-        if command.timestamp:  # behind all removals, because the engine is quickest with keys that follow each other
+        if command.timestamp:  # after all removals, because the engine is fastest with consecutive keys
             self._put_versions(writes, command.timestamp)
 
     def _intents_among(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Read ahead for a large transaction. Its intents mostly follow each other, and then need no seek each."""
+        """Prefetch a large transaction's intents. They are mostly adjacent, so they do not need a seek each."""
         if len(keys) <= RESOLVED_KEYS_MANY or self._reader.has_large_values:
             return {}
         return dict(
@@ -337,7 +338,7 @@ class Application:
         if command.engine_keys:
             self.removed.append(command.engine_keys)
         if command.deletions_since:
-            # Of one key the newest tombstone comes first, and has to be written last.
+            # A key's newest tombstone is listed first, and must be written last.
             for key in reversed(command.engine_keys):
                 remembered = mvcc.remembered_deletion(key, command.deletions_since)
                 if remembered is not None:
@@ -362,7 +363,7 @@ class Application:
         return _APPLIED
 
     def _clear(self, command: Clear) -> Outcome:
-        """Replicas may choose different ways here, which leave the same pairs."""
+        """Clear spans with point deletes or range tombstones. Replicas may choose differently, with the same result."""
         spans = [mvcc.versions_of(start, end) for start, end in command.spans]
         keys = self._reader.few_keys(spans, CLEARED_KEYS_MAX)
         if keys is None:
@@ -373,7 +374,7 @@ class Application:
             self.removed.append(keys)
             self.purged += dict.fromkeys([mvcc.key_of(key) for key in keys])
         for start, end in command.spans:
-            pieces = mvcc.pieces_of(start, end)  # of a load that was given up
+            pieces = mvcc.pieces_of(start, end)  # left by an abandoned load
             if self._reader.first(*pieces) is not None:
                 self.cleared.append(pieces)
         self._keep_from(command.horizon, Ledger())
@@ -400,7 +401,7 @@ class Application:
         return _APPLIED
 
     def _keep_from(self, horizon: Timestamp, further: Ledger) -> None:
-        # Replicas replay different parts of an old log, so only the `Miss` of a first tenure begins a ledger.
+        # Replicas replay different parts of an old log, so only the `Miss` of a first tenure creates a ledger.
         if (horizon or further.missed) and (self.ledger is not None or self._reader.get(mvcc.LEDGER_KEY) is not None):
             self._put_ledger(self._present_ledger().joined(further))
         if horizon > self.gc_threshold and horizon > mvcc.gc_threshold(self._reader):
@@ -426,7 +427,7 @@ class Application:
         span = command.span
         if command.merge_attempt != self.merge_attempt or self.shard is None or span.start < self.shard.span.end:
             return Outcome.REFUSED
-        if command.number and command.number != self.number + 1:  # a late copy would undo a later part
+        if command.number and command.number != self.number + 1:  # a late duplicate would undo a later part
             return _APPLIED if command.number <= self.number else Outcome.REFUSED
         self.number = max(self.number, command.number)
         if spans := absorbing.emptied_by(command):
@@ -462,11 +463,11 @@ class Application:
     def _ingest(self, command: Ingest) -> Outcome:
         if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
             return Outcome.REFUSED
-        # Pieces are written in order and removed together, so the last one stands for all.
+        # Pieces are written in order and removed together, so it is enough to check the last one.
         if not mvcc.has_piece(Outline(self._reader), command.first, command.pieces - 1):
             return Outcome.REFUSED
         self.files.append(command)
-        # The file is linked by now, and all its versions have one timestamp.
+        # The file is already linked, and all its versions have the same timestamp.
         newest = mvcc.newest_entry(Outline(self._reader), command.first)[0]
         self.stretches.append((newest or INFINITY, command.first, command.last))
         self.batch += [mvcc.put_piece(command.first, number, None) for number in range(command.pieces)]
@@ -475,7 +476,7 @@ class Application:
     def _fragment(self, command: Fragment) -> Outcome:
         if command.term != self._named:
             return Outcome.REFUSED
-        if not command.number:  # a leader that was lost amid a value has left the rest
+        if not command.number:  # clean up after a leader that failed in the middle of a value
             spans = mvcc.fragments_of_other_terms(command.term)
             self.cleared += [span for span in spans if self._reader.first(*span) is not None]
         self.batch.append((mvcc.fragment_key(command.term, command.name, command.number), command.data))
@@ -484,7 +485,7 @@ class Application:
         return _APPLIED
 
     def _assemble(self, command: Assemble) -> Outcome:
-        """Apply a command whose large value came in fragments. These are in the engine, as they were applied before."""
+        """Apply a command whose large value arrived in fragments, which earlier entries have stored in the engine."""
         inner, writes = command.command, list(command.command.writes)
         key = writes[command.place][0]
         keys = [mvcc.fragment_key(inner.term, command.name, number) for number in range(command.fragments)]
@@ -502,7 +503,7 @@ class Application:
         return self.apply(replace(inner, writes=writes))
 
     def _joined(self, keys: Sequence[bytes]) -> bytes | None:
-        """The value of these fragments; None if one is missing."""
+        """Return the concatenation of these fragments, or None if any is missing."""
         found: list[bytes] = []
         for key in keys:
             data = self._reader.get(key)
@@ -520,7 +521,7 @@ class Application:
         return _APPLIED
 
     def _run(self, command: Run) -> Outcome:
-        """Apply those of a run's commands that were not applied before. Refuse the run if an earlier one is missing."""
+        """Apply the run's commands that are not yet applied. Reject the run if an earlier command is missing."""
         if command.merge_attempt != self.merge_attempt or command.first > self.number + 1:
             return Outcome.REFUSED
         self._named = self.merge_attempt

@@ -1,33 +1,33 @@
-"""The commands in a shard's log, and the intents and records that they leave in its engine.
+"""Defines the commands in a shard's log, and the intents and commit records that they store in its engine.
 
-One Raft entry carries the commands of one group commit, in order. `application` has the code that applies each.
+One Raft entry carries the commands of one group commit, in order. `application` applies them.
 
-    Commit         versions of a transaction that touches this shard only
-    CommitEach     versions of lone changes, each with a timestamp of its own, and their receipt
-    Prepare        intents of a transaction that touches several
-    CommitRecord   the decision, at the anchor, with the anchor shard's own versions: create-if-absent
-    AbortRecord    the other decision: create-if-absent (rule R5)
-    Resolve        intents become versions, or go
-    Forget         removes a record that nobody needs any more
-    Collect        removes versions or receipts that nobody needs any more
-    Age            forgets the dirty prefixes whose garbage is collected (`dirt`)
-    Soil           makes prefixes dirty, because a file has replaced versions there
-    Clear          removes all versions in spans that nobody uses any more
-    Window         the bound of the timestamp oracle (meta shard)
-    Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
-    BeginMerge     an attempt to merge begins, and late commands of earlier attempts are refused
-    Seal           the shard refuses writes because it is about to be merged, or takes them again
-    Absorb         a copy of the next shard's pairs, which nobody sees yet
-    Merge          what was absorbed is this shard's: its span grows
-    Piece          a part of a sorted file of versions, which nobody sees yet
-    Ingest         all of the file is here: it is linked into the engine
-    PrepareFile    a file of versions that a transaction will commit: one intent, whose pieces follow
-    Link           the transaction is committed: its files are linked into the engine
-    Fragment       a part of a large value, which nobody sees yet
-    Assemble       a Commit, Prepare or CommitRecord, one of whose values is made of fragments
-    Miss           processes have not answered a reclaim, and lost their locks (rule R6)
-    Enrol          the roster of processes (meta shard)
-    Run            numbered commands, which only the logs of earlier releases hold
+    Commit         writes the versions of a single-shard transaction
+    CommitEach     writes the versions of lone changes, each at its own timestamp, and their receipt
+    Prepare        writes the intents of a multi-shard transaction
+    CommitRecord   creates the commit record at the anchor if absent, and writes the anchor shard's versions
+    AbortRecord    creates an abort record at the anchor if absent (rule R5)
+    Resolve        turns intents into versions, or removes them
+    Forget         removes a commit record that is no longer needed
+    Collect        removes versions or receipts that are no longer needed
+    Age            forgets the dirty prefixes whose garbage has been collected (`dirt`)
+    Soil           marks prefixes as dirty, because an ingested file replaced versions there
+    Clear          removes all versions in spans that are no longer used
+    Window         raises the upper bound of the timestamp oracle (meta shard)
+    Split          makes the shard's upper part a new shard (`split`); always alone in its entry
+    BeginMerge     starts a merge attempt, after which late commands of earlier attempts are rejected
+    Seal           makes the shard reject writes before it is merged, or accept them again
+    Absorb         stores a copy of some of the right neighbour's pairs, not yet visible
+    Merge          extends the shard's span over the absorbed data
+    Piece          stores a part of a sorted file of versions, not yet visible
+    Ingest         links a complete file into the engine
+    PrepareFile    writes one intent for a transaction's file of versions, whose pieces follow
+    Link           links a committed transaction's files into the engine
+    Fragment       stores a part of a large value, not yet visible
+    Assemble       applies a Commit, Prepare or CommitRecord with a value made of fragments
+    Miss           records that processes missed a lock reclaim and lost their locks (rule R6)
+    Enrol          replaces the roster of processes (meta shard)
+    Run            wraps numbered commands; found only in the logs of earlier releases
 
 PURE.
 """
@@ -57,9 +57,9 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     term: int
     writes: Sequence[KeyValue]
     number: int = 0
-    """Nothing reads it. The logs of release 0.2.0 have an integer at this position."""
+    """Unused. Logs of release 0.2.0 have an integer at this position."""
     backdated: bool = False
-    """Whether it has taken no locks, so that its keys may have newer versions."""
+    """Whether the commit took no locks, so that its keys may already have newer versions."""
 
 
 class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):
@@ -68,7 +68,7 @@ class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):
     term: int
     writes: Sequence[KeyValue]
     timestamps: Sequence[Timestamp]
-    """The timestamp of each write. They never fall."""
+    """The timestamp of each write, in non-decreasing order."""
     receipt: tuple[bytes, bytes]
 
 
@@ -80,7 +80,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=2):
     anchor: bytes
     writes: Sequence[KeyValue]
     is_parcel: bool = False
-    """Whether the intents are stored as one pair (`parcels`). Since 0.6."""
+    """Whether the intents are stored as one key-value pair (`parcels`). Since 0.6."""
 
 
 class CommitRecord(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -100,7 +100,7 @@ class AbortRecord(msgspec.Struct, frozen=True, array_like=True, tag=4):
 class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=5):
     txn: TxnId
     timestamp: Timestamp
-    """The commit timestamp; 0: aborted."""
+    """The commit timestamp, or 0 if the transaction aborted."""
     keys: Sequence[bytes]
 
 
@@ -112,9 +112,9 @@ class Forget(msgspec.Struct, frozen=True, array_like=True, tag=6):
 class Collect(msgspec.Struct, frozen=True, array_like=True, tag=7):
     engine_keys: Sequence[bytes]
     horizon: Timestamp = Timestamp(0)
-    """Readers below it may miss what is removed."""
+    """Readers below this timestamp may miss the removed versions."""
     deletions_since: Timestamp = Timestamp(0)
-    """The keys of later tombstones are remembered for the next backup; 0 remembers none."""
+    """The keys of tombstones after this timestamp are retained for the next backup. If 0, none are."""
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -123,35 +123,35 @@ class Window(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Clear(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Remove every version in spans of keys that nobody reads or writes any more."""
+    """Removes every version in spans that are no longer read or written."""
 
     spans: Sequence[tuple[bytes, bytes]]
     horizon: Timestamp = Timestamp(0)
-    """Readers below it may miss what is removed."""
+    """Readers below this timestamp may miss the removed versions."""
 
 
 class Split(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Cut the span at a key: what is from there on goes to a new shard."""
+    """Splits the shard at a key. That key and all later ones move to a new shard."""
 
     child: ShardId
     at: bytes
     epoch: int
-    """The shard's new epoch, and the child's first: one more than it was."""
+    """The shard's previous epoch plus one. It is also the child's first epoch."""
     leader: NodeId
-    """The node that proposed the split. It leads the child from the beginning, if it still leads the shard then."""
+    """The node that proposed the split. It starts out as the child's leader if it still leads the parent."""
     term: int
     merge_attempt: int
-    """The last attempt to merge that the proposer knew of. A later one refuses the split."""
+    """The last merge attempt known to the proposer. The split is rejected if there has been a later one."""
 
 
 class BeginMerge(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """An attempt to merge begins. `merge_attempt` numbers the attempts, here and in the other commands."""
+    """Starts a merge attempt. `merge_attempt` identifies the attempt here and in the other merge commands."""
 
     merge_attempt: int
 
 
 class Seal(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Seals a shard, so that only another Seal changes it; or unseals it."""
+    """Seals a shard, so that only another Seal can change it, or unseals it."""
 
     merge_attempt: int
     sealed: bool
@@ -167,41 +167,41 @@ class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Whether this is the first part, which clears what an earlier attempt left in the span."""
     pairs: Sequence[tuple[bytes, bytes]]
     number: int = 0
-    """Its place among the parts of an attempt, from 1 on. This field and the next two came with 0.6."""
+    """The position among the parts of an attempt, starting at 1. This field and the next two were added in 0.6."""
     removed: Sequence[bytes] = ()
     cleared: Sequence[tuple[bytes, bytes]] = ()
-    """The engine's keys and spans that the neighbour has lost since the earlier parts."""
+    """The engine keys and spans that the neighbour has removed since the earlier parts."""
 
 
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """The next shard, all of which was absorbed, becomes a part of this one."""
+    """Makes the right neighbour, which has been fully absorbed, part of this shard."""
 
     merge_attempt: int
     right: ShardId
     span: Span
     """The right shard's span."""
     epoch: int
-    """The shard's new epoch: one more than it was."""
+    """The shard's previous epoch plus one."""
     gc_threshold: Timestamp
     """The right shard's GC threshold."""
     absorbed: tuple[ShardId, ...]
     """The shards that the right one had absorbed."""
     ledger: Ledger | None = None
-    """The right shard's ledger. The logs of earlier releases have None."""
+    """The right shard's ledger. It is None in the logs of earlier releases."""
     receipts: Sequence[tuple[bytes, bytes]] = ()
-    """The right shard's receipts. They lie in no span, so `Absorb` could not remove them after a failed attempt."""
+    """The right shard's receipts. They are in no key span, so `Absorb` could not remove them after a failed attempt."""
     dirty: Sequence[bytes] = EVERYTHING
-    """The right shard's dirty prefixes. Earlier releases know none, and ignore the field."""
+    """The right shard's dirty prefixes. Earlier releases do not track them, and ignore this field."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """A part of a sorted file of versions that are committed with it, or that nobody can name yet."""
+    """A part of a sorted file of versions that either commit together with the file, or are not yet reachable."""
 
     term: int
     first: bytes
-    """The file's first key, which names the file."""
+    """The file's first key, which identifies the file."""
     number: int
-    """Pieces are numbered from 0 on, without gaps."""
+    """Pieces are numbered consecutively from 0."""
     data: bytes
 
 
@@ -209,7 +209,7 @@ INGEST_MARK: Final = b"link this file"
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """All pieces of a file are here: its versions are the shard's from now on."""
+    """Links a file whose pieces have all arrived into the engine, which makes its versions part of the shard."""
 
     term: int
     first: bytes
@@ -221,7 +221,7 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class PrepareFile(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """An intent for all keys of a sorted file, on the first of them; its pieces come next, under `file_name`."""
+    """Writes one intent on a sorted file's first key, covering all its keys. The pieces follow under `file_name`."""
 
     txn: TxnId
     timestamp: Timestamp
@@ -234,7 +234,7 @@ class PrepareFile(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Resolves the files of a committed transaction, which are named by their first keys."""
+    """Resolves the files of a committed transaction, which are identified by their first keys."""
 
     txn: TxnId
     timestamp: Timestamp
@@ -247,18 +247,18 @@ WITH_WRITES: Final = (Commit, CommitEach, Prepare, CommitRecord)
 
 
 class Fragment(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """A part of a large value. The first one removes what other terms have left of theirs."""
+    """A part of a large value. The first part also removes leftover fragments from other terms."""
 
     term: int
     name: bytes
     number: int
     data: bytes
     target: bytes = b""
-    """The engine's key of the version that will have the value; empty for an intent."""
+    """The engine key of the version that will hold the value, or empty for an intent."""
 
 
 class Assemble(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A command whose write at `place` gets its value from fragments. It is refused unless all of them are there."""
+    """A command whose write at index `place` gets its value from fragments. It is rejected if any are missing."""
 
     name: bytes
     fragments: int
@@ -289,7 +289,7 @@ Numbered = (
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Commands numbered without gaps from `first` on. Nobody proposes it, but old logs have to be applied."""
+    """Commands numbered consecutively from `first`. It is no longer proposed, but old logs must still be applied."""
 
     merge_attempt: int
     first: int
@@ -297,7 +297,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Notes that processes have missed a lock reclaim, and removes the older notes about the `dead` ones."""
+    """Records that processes missed a lock reclaim, and removes such records for the `dead` ones."""
 
     lock_epoch: Timestamp
     incarnations: Sequence[int]
@@ -305,22 +305,22 @@ class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """The next roster. It is refused unless the present one has the version `follows`."""
+    """Replaces the roster. It is rejected unless the current roster has the version `follows`."""
 
     follows: int
     roster: Roster
 
 
 class Age(msgspec.Struct, frozen=True, array_like=True, tag=31):
-    """Begins a generation of dirty prefixes, unless the present one has another number than `follows`. Since 0.5."""
+    """Starts a new generation of dirty prefixes, if the current generation's number is `follows`. Since 0.5."""
 
     follows: int
     clean: bool = False
-    """Whether the present generation goes too, and not only the one before it."""
+    """Whether to drop the current generation too, and not only the previous one."""
 
 
 class Soil(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """Makes prefixes dirty. Since 0.5."""
+    """Marks prefixes as dirty. Since 0.5."""
 
     prefixes: Sequence[bytes]
 
@@ -329,7 +329,7 @@ Command = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age 
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):
-    """The engine's value of an intent."""
+    """An intent as stored in the engine."""
 
     txn: TxnId
     timestamp: Timestamp
@@ -337,19 +337,19 @@ class Intent(msgspec.Struct, frozen=True, array_like=True):
     anchor: bytes
     value: bytes | None
     pieces: int = 0
-    """The number of pieces of a file that begins with the key.
+    """If nonzero, the number of pieces of a file that starts at this key.
 
-    The intent then stands for all its keys, and has no value.
+    The intent then covers all of the file's keys, and has no value.
     """
 
 
 def file_name(first: bytes, txn: TxnId) -> bytes:
-    """The name under which the pieces of a transaction's file are kept. Others' files may begin with the same key."""
+    """Return the name for the pieces of a transaction's file. Other transactions' files may start at the same key."""
     return first + txn.to_bytes(8, "big")
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """The engine's value of a transaction's record; timestamp 0 means aborted."""
+    """A transaction's commit record as stored in the engine. Timestamp 0 means aborted."""
 
     timestamp: Timestamp
     participants: tuple[ShardId, ...] = ()
@@ -360,16 +360,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The engine's applied state: the last entry applied, and how far the Runs of an old log have come."""
+    """The engine's applied state: the last applied entry, and the progress through the Runs of an old log."""
 
     index: int
     term: int
     merge_attempt: int = 0
-    """The last attempt to merge."""
+    """The latest merge attempt."""
     number: int = 0
-    """The newest command of its Runs, or the last part that it has absorbed."""
+    """The number of the last applied command of a Run, or of the last absorbed part."""
     refused: tuple[int, ...] = ()
-    """The refused ones among the last `REFUSED_KEPT` numbers."""
+    """The rejected commands among the last `REFUSED_KEPT` numbers."""
 
 
 NOTHING_APPLIED: Final = Applied(0, 0)
@@ -392,7 +392,7 @@ _applied_decoder = msgspec.msgpack.Decoder(Applied)
 
 WINDOW_ANCHOR = meta_key("oracle", "window")
 WINDOW_RECORD = TxnId(0)
-"""The id under which the oracle's bound is kept; no transaction has it."""
+"""The transaction id under which the oracle's window is stored. No real transaction has it."""
 
 
 def split_in(commands: Sequence[Command]) -> Split | None:
@@ -401,21 +401,21 @@ def split_in(commands: Sequence[Command]) -> Split | None:
 
 
 _WITH_PIECE_BYTES: Final = 1 << 20
-"""An entry of this size holds a piece, and nothing besides."""
+"""An entry of at least this size contains only a piece."""
 
 
 def may_ingest(data: bytes) -> bool:
-    """Whether an entry's data may have an Ingest."""
+    """Whether an entry's data may contain a command that links files."""
     return len(data) < _WITH_PIECE_BYTES and INGEST_MARK in data
 
 
 def encode(commands: Sequence[Command]) -> bytes:
-    """The commands of one entry as its data."""
+    """Serialize the commands of one entry."""
     return _encoder.encode(commands)
 
 
 def decode(data: bytes) -> list[Command]:
-    """The commands of an entry's data."""
+    """Deserialize the commands of one entry."""
     return _commands_decoder.decode(data)
 
 
@@ -426,38 +426,38 @@ def intent_at(reader: Reader, key: bytes) -> Intent | None:
 
 
 def decode_intent(data: bytes) -> Intent:
-    """An intent from the engine's bytes."""
+    """Deserialize a stored intent."""
     return _intent_decoder.decode(data)
 
 
 def encode_intent(intent: Intent) -> bytes:
-    """An intent as the engine keeps it."""
+    """Serialize an intent for storage."""
     return _encoder.encode(intent)
 
 
 def intents_of(command: Prepare) -> list[tuple[bytes, bytes]]:
-    """Each key of a Prepare, with its intent as the engine keeps that."""
+    """Return each key of a Prepare with its serialized intent."""
     txn, timestamp, floor, anchor = command.txn, command.timestamp, command.floor, command.anchor
     return [(key, encode_intent(Intent(txn, timestamp, floor, anchor, value))) for key, value in command.writes]
 
 
 def record_of(reader: Reader, anchor: bytes, txn: TxnId) -> Record | None:
-    """The record of a transaction."""
+    """Return a transaction's commit record, or None."""
     data = mvcc.record(reader, anchor, txn)
     return None if data is None else _record_decoder.decode(data)
 
 
 def decode_record(data: bytes) -> Record:
-    """A record from the engine's bytes."""
+    """Deserialize a stored commit record."""
     return _record_decoder.decode(data)
 
 
 def encode_applied(state: Applied) -> bytes:
-    """The applied state as the engine keeps it."""
+    """Serialize the applied state for storage."""
     return _encoder.encode(state)
 
 
 def applied_of(reader: Reader) -> Applied:
-    """The last entry that the engine's state includes; index 0 for a new engine."""
+    """Return the last entry that the engine has applied. Its index is 0 for a new engine."""
     data = mvcc.applied(reader)
     return NOTHING_APPLIED if data is None else _applied_decoder.decode(data)

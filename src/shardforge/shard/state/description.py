@@ -1,6 +1,7 @@
-"""The description that a shard's engine keeps: its span and epoch, the shards it absorbed, and whether it is sealed.
+"""Stores a shard's description in its engine: its span, epoch, absorbed shards, and whether it is sealed.
 
-It is written by the entries that change it (Split, Merge, Seal), so it goes with snapshots and checkpoints.
+The entries that change the description (Split, Merge, Seal) also write it, so snapshots and checkpoints include it.
+
 PURE.
 """
 
@@ -22,13 +23,13 @@ class _Description(msgspec.Struct, frozen=True, array_like=True):
 
 
 def put_description(shard: ShardDescriptor, *, sealed: bool = False) -> Write:
-    """The engine's note of a shard's span and epoch."""
+    """Return the write that stores a shard's description."""
     description = _Description(shard.span, shard.epoch, sealed, shard.absorbed)
     return mvcc.put_description(msgspec.msgpack.encode(description))
 
 
 def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
-    """Return a shard's descriptor with the span and epoch that its engine has noted, or `made` if it has no note."""
+    """Return `made` updated with the description stored in the engine, or unchanged if there is none."""
     data = mvcc.description(reader)
     if data is None:
         return made
@@ -37,6 +38,6 @@ def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
 
 
 def is_sealed(reader: Reader) -> bool:
-    """Whether nothing may change what the shard holds."""
+    """Whether the shard is sealed for a merge, so that its contents cannot change."""
     data = mvcc.description(reader)
     return data is not None and msgspec.msgpack.decode(data, type=_Description).sealed

@@ -1,8 +1,9 @@
-"""A shard's descriptor: its span of keys, its epoch, its replicas.
+"""Defines a shard's descriptor: its key span, epoch and replicas.
 
-Spans are half-open and never empty. The shards of a store tile the key space, so every key that `keys`
-can make belongs to exactly one of them. The epoch grows whenever the span or the replicas change; a
-request that names an older one was routed by a stale map.
+Spans are half-open and never empty. The shards of a store partition the key space, so every key that `keys` can produce
+belongs to exactly one of them. The epoch increases whenever a split or a merge changes the span. A request with an
+older epoch was routed by a stale map.
+
 PURE.
 """
 
@@ -17,7 +18,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 
 KEY_SPACE_START = b""
 KEY_SPACE_END = b"t"
-"""Every key begins with a letter below it (see `keys`); the meta shard is the last one."""
+"""Every key starts with a letter below this one (see `keys`). The meta shard is the last shard."""
 
 META_START = b"s"
 
@@ -37,17 +38,17 @@ class Span(msgspec.Struct, frozen=True, array_like=True, order=True):
         return self.start, self.end
 
     def divide(self, at: bytes) -> tuple[Span, Span]:
-        """The keys below `at`, and the others."""
+        """Split the span into the keys below `at` and the rest."""
         assert self.start < at < self.end, "both parts must be able to hold keys"
         return Span(self.start, at), Span(at, self.end)
 
     def joined(self, right: Span) -> Span:
-        """Return the span of both this one and its right neighbour."""
+        """Return the union of this span and its right neighbour."""
         assert self.end == right.start, "they are neighbours"
         return Span(self.start, right.end)
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
-        """Whether a key of [start, end) is in the span."""
+        """Whether the span overlaps [start, end)."""
         return start < self.end and self.start < end
 
 
@@ -59,14 +60,14 @@ class ShardDescriptor(msgspec.Struct, frozen=True):
     epoch: int = 1
     voters: tuple[NodeId, ...] = ()
     absorbed: tuple[ShardId, ...] = ()
-    """The most recent of the shards that were merged into this one."""
+    """The shards that were most recently merged into this one."""
 
 
 def initial_shards(count: int, voters: Sequence[NodeId]) -> list[ShardDescriptor]:
-    """The meta shard, and `count` shards with boundaries at equal runs of the hash buckets.
+    """Return the meta shard, and `count` data shards that divide the hash buckets evenly.
 
-    Colocated (`g`) keys begin in the first data shard and range (`r`) keys in the last: both sort outside
-    the hash buckets, and the initial boundaries are all inside them.
+    Colocated (`g`) keys start out in the first data shard and range (`r`) keys in the last, because both sort outside
+    the hash buckets and all initial boundaries are inside them.
     """
     assert 1 <= count <= BUCKETS, "a shard needs at least one bucket"
     starts = [KEY_SPACE_START]
@@ -81,7 +82,7 @@ def initial_shards(count: int, voters: Sequence[NodeId]) -> list[ShardDescriptor
 
 
 def tiles(shards: Iterable[ShardDescriptor]) -> bool:
-    """Whether the shards cover the key space, each key once, and none is empty."""
+    """Whether the shards partition the key space: no gaps, no overlaps and no empty spans."""
     at = KEY_SPACE_START
     for span in sorted(shard.span for shard in shards):
         if not at == span.start < span.end:

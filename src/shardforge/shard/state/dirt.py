@@ -1,11 +1,12 @@
-"""Where a shard may hold garbage: the *dirty* prefixes of the keys that were written of late. PURE.
+"""Tracks where a shard may contain garbage, as the *dirty* prefixes of recently written keys. PURE.
 
-Applying a write cannot tell whether it replaces a version, because that would take a read. So every write makes its
-key's prefix dirty, in the `recent` generation. The leader knows better. When the `older` generation holds no garbage
-any more, its `Age` command drops that one, and the recent one takes its place.
+Applying a write does not check whether it replaces a version, because that would need a read. So every write marks its
+key's prefix as dirty in the `recent` generation. The leader tracks the actual garbage. Once the `older` generation has
+none left, the leader's `Age` command drops it, and the recent generation becomes the older one.
 
-A generation has a bounded number of prefixes. Beyond the bound they are cut shorter, so that each covers more keys.
-Invariant: every replaced version and every tombstone lies under a prefix of one of the two generations.
+A generation has a bounded number of prefixes. Beyond that bound they are shortened, so that each covers more keys.
+
+Invariant: every replaced version and every tombstone is under a prefix of one of the two generations.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from shardforge.storage.engine import Reader, Write
 
 PREFIXES_MAX: Final = limits.declare(__name__, "PREFIXES_MAX", 1024, small=4)
 PREFIX_BYTES: Final = 64
-"""A prefix has this length at most, so that long keys take no more room than short ones."""
+"""The maximum length of a prefix, so that long keys take no more space than short ones."""
 EVERYTHING: Final = (b"",)
-"""The prefixes of a shard of which nothing is known."""
+"""The prefixes that mark a whole shard as dirty."""
 
 _LATEST_MAX: Final = 32
 _UNCUT: Final = bytes([PREFIX_BYTES]) * 256
@@ -33,7 +34,7 @@ _NONE: Final[frozenset[bytes]] = frozenset()
 
 
 class Dirt:
-    """One shard's dirty prefixes. An instance never changes, so an entry that is not written leaves no trace."""
+    """One shard's dirty prefixes. Instances are immutable, so a batch that is never written has no effect."""
 
     def __init__(
         self,
@@ -45,15 +46,18 @@ class Dirt:
         latest: frozenset[bytes] = _NONE,
     ) -> None:
         self.number = number
-        """The number of the recent generation. With 0 the shard notes nothing yet, and all of it counts as dirty."""
+        """The number of the recent generation. If 0, nothing is tracked yet and the whole shard counts as dirty."""
         self.older = older
         self._settled = settled
         self._latest = latest
-        """The few newest of the recent prefixes. They are kept apart, so that another one does not copy all."""
+        """The newest few of the recent prefixes.
+
+        They are kept separately, so that adding one does not copy the rest.
+        """
         self.lengths = lengths
-        """The length of new prefixes, by their first byte. Each kind of key has its own, as their layouts differ."""
+        """The length of new prefixes, indexed by first byte. Each kind of key has its own, as their layouts differ."""
         self.is_wide = is_wide
-        """Whether the recent prefixes may stand for many more keys than their number."""
+        """Whether the recent prefixes may cover many more keys than there are prefixes."""
 
     @property
     def recent(self) -> frozenset[bytes]:
@@ -65,7 +69,7 @@ class Dirt:
         return sorted(self.older | self.recent)
 
     def spans(self, start: bytes, end: bytes) -> list[Bounds]:
-        """The dirty parts of [start, end), in order. No two of them touch."""
+        """Return the dirty parts of [start, end) in order, with adjacent parts merged."""
         found: list[Bounds] = []
         for prefix in self.prefixes():
             low, high = max(prefix, start), min(prefix_end(prefix), end) if prefix.strip(b"\xff") else end
@@ -78,7 +82,7 @@ class Dirt:
         return found
 
     def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write | Versions]) -> Dirt:
-        """Return the dirt after these writes. What the engine must store of the change is added to `batch`."""
+        """Return the dirty prefixes after these writes, and add the writes that persist the change to `batch`."""
         if self.number:
             lengths, settled, latest = self.lengths, self._settled, self._latest
             for key, _ in writes:
@@ -88,7 +92,7 @@ class Dirt:
         return self
 
     def widened(self, prefixes: Sequence[bytes], batch: list[Write | Versions]) -> Dirt:
-        """Return the dirt that also covers these prefixes, and add the change to `batch`."""
+        """Return the dirty prefixes with `prefixes` added, and add the change to `batch`."""
         return self._with(prefixes, True, batch) if self.number and prefixes else self
 
     def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write | Versions]) -> Dirt:
@@ -108,22 +112,22 @@ class Dirt:
         return Dirt(self.number, self.older, settled, lengths, self.is_wide or are_wide, latest)
 
     def aged(self, clean: bool, batch: list[Write | Versions]) -> Dirt:
-        """Return the dirt without its older generation, or without both if `clean`, and add the change to `batch`."""
+        """Start a new generation, dropping the older one, or both if `clean`. Add the change to `batch`."""
         if self.number:
             batch += _stored(self.number - 1, self.older, None)
             batch += _stored(self.number, self.recent if clean else _NONE, None)
-        else:  # an unknown shard has stored nothing
+        else:  # an untracked shard has no stored prefixes to delete
             batch += _stored(self.number, _NONE if clean else self.recent, b"")
         batch.append(_header(self.number + 1, _UNCUT, False))
         return Dirt(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT, False)
 
 
 UNKNOWN: Final = Dirt(0, _NONE, frozenset(EVERYTHING), _UNCUT, True)
-"""The dirt of a shard that an earlier release has written."""
+"""The state of a shard that was written by an earlier release: everything is dirty."""
 
 
 def dirt_of(reader: Reader) -> Dirt:
-    """The dirt that an engine has stored."""
+    """Load the dirty prefixes from an engine."""
     header = reader.get(mvcc.DIRT[0])
     if header is None:
         return UNKNOWN
@@ -132,7 +136,7 @@ def dirt_of(reader: Reader) -> Dirt:
 
 
 def common_prefix(first: bytes, last: bytes) -> bytes:
-    """The longest prefix of all keys from `first` to `last`."""
+    """Return the longest common prefix of all keys from `first` to `last`."""
     length = 0
     while length < min(len(first), len(last), PREFIX_BYTES) and first[length] == last[length]:
         length += 1
@@ -153,7 +157,7 @@ def _header(number: int, lengths: bytes, is_wide: bool) -> Write:
 
 
 def _stored(number: int, prefixes: Collection[bytes], value: bytes | None) -> list[Write]:
-    """Each prefix has a key of its own in the engine, so that a new one costs a few bytes."""
+    """Return writes for the prefixes. Each has its own engine key, so that adding one costs only a few bytes."""
     place = _place(number)
     return [(place + prefix, value) for prefix in sorted(prefixes)]
 
@@ -163,7 +167,7 @@ def _cut(prefixes: Iterable[bytes], lengths: bytes) -> frozenset[bytes]:
 
 
 def _halved(prefixes: frozenset[bytes], lengths: bytes) -> tuple[frozenset[bytes], bytes]:
-    """Shorten the prefixes of the most frequent kind, byte by byte, until half of the room is free."""
+    """Shorten the prefixes of the most frequent kind, byte by byte, until at most half of `PREFIXES_MAX` remain."""
     shorter = bytearray(lengths)
     while len(prefixes) > PREFIXES_MAX // 2:
         counts = Counter([prefix[0] for prefix in prefixes if prefix])

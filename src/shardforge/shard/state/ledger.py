@@ -1,4 +1,4 @@
-"""What a shard's leaders hand down to each other through its log, beside the rows. PURE."""
+"""Defines the *ledger*: replicated state, other than rows, that a shard's leaders pass on to their successors. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.storage.engine import Reader, Write
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):
-    """The processes that may run transactions. One that a fresh roster lacks is dead (rule R8)."""
+    """The processes that may run transactions. A process that is missing from a current roster is dead (rule R8)."""
 
     version: int = 0
     members: dict[int, NodeId] = {}
@@ -18,19 +18,19 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     last_incarnation: int = 0
 
     def incarnation_at(self, node: NodeId) -> int:
-        """The incarnation of a node's process; 0 if it has none."""
+        """Return the incarnation of a node's process, or 0 if it has none."""
         return next((incarnation for incarnation, its in self.members.items() if its == node), 0)
 
 
 class Ledger(msgspec.Struct, frozen=True, array_like=True):
-    """One shard's ledger. A split copies it, and a merge joins two."""
+    """One shard's ledger. A split copies it, and a merge combines two."""
 
     collected: Timestamp = Timestamp(0)
     """A reader below this timestamp may miss versions of tables that still exist."""
     missed: dict[int, Timestamp] = {}
-    """The last reclaim that each process has not answered. Its locks from before are lost (rule R6)."""
+    """For each process, the last lock reclaim that it missed. Its earlier locks are lost (rule R6)."""
     roster: Roster = Roster()
-    """Only the meta shard has one."""
+    """Used only in the meta shard."""
 
     def joined(self, other: Ledger) -> Ledger:
         """Return the ledger with the later `collected` of the two, and with the missed reclaims of both."""
@@ -45,11 +45,14 @@ _decode = msgspec.msgpack.Decoder(Ledger).decode
 
 
 def ledger_of(reader: Reader) -> Ledger:
-    """The ledger in an engine. Data of earlier releases has none, and does not tell dropped tables from others."""
+    """Load the ledger from an engine.
+
+    Data from earlier releases has none. Its GC threshold is used instead, which also counts dropped tables.
+    """
     data = reader.get(mvcc.LEDGER_KEY)
     return Ledger(mvcc.gc_threshold(reader)) if data is None else _decode(data)
 
 
 def put_ledger(ledger: Ledger) -> Write:
-    """The ledger as the engine keeps it."""
+    """Return the write that stores a ledger."""
     return mvcc.LEDGER_KEY, msgspec.msgpack.encode(ledger)

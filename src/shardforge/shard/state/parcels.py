@@ -1,10 +1,11 @@
-"""A *parcel* is one pair of the engine with all intents of a small transaction in a shard. PURE.
+"""Stores all intents of a small transaction in a shard as one key-value pair, called a *parcel*. PURE.
 
-Intents of single keys would be written three times: as intents, as their removals, and as versions.
-A parcel is the `Prepare` that has made it. It lies in no span of user keys, so a split or a merge first *unpacks* it.
+With per-key intents, each key would be written three times: as an intent, as its removal, and as a version. A parcel is
+the serialized `Prepare` command. It is not in any span of user keys, so a split or a merge first *unpacks* it into
+per-key intents.
 
-Invariant: a transaction has a parcel or single intents in a shard, and never both. The leader keeps a parcel's values
-in its pending commit, so only a new leader and the application of the log read parcels.
+Invariant: a transaction has either a parcel or per-key intents in a shard, never both. The leader keeps a parcel's
+values in its pending commit, so parcels are read only by a new leader and when applying the log.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from shardforge.storage.engine import Reader, Write
 from shardforge.storage.past_damage import read_past
 
 BYTES_MAX: Final = limits.declare(__name__, "BYTES_MAX", 64 << 10, small=300)
-"""A larger transaction is resolved in steps, each of which would write the rest of its parcel again."""
+"""A larger transaction is resolved in steps, and each step would rewrite the rest of its parcel."""
 _READ_AT_ONCE: Final = 1000
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -31,12 +32,12 @@ _decode: Final = msgspec.msgpack.Decoder(Prepare).decode
 
 
 def fit_a_parcel(writes: Sequence[KeyValue]) -> bool:
-    """Whether the writes are few and small enough."""
+    """Whether the writes are small enough to be stored as a parcel."""
     return size_of(writes) <= BYTES_MAX
 
 
 def put_parcel(txn: TxnId, parcel: Prepare | None) -> Write:
-    """The write of a transaction's parcel; None removes it."""
+    """Return the write that stores a transaction's parcel, or removes it if `parcel` is None."""
     return mvcc.parcel_key(txn), None if parcel is None else _encode(parcel)
 
 
@@ -52,7 +53,7 @@ def parcels_in(reader: Reader) -> list[Prepare]:
 
 
 def readable_parcels(reader: Reader) -> list[Prepare]:
-    """Those parcels of a damaged engine that can be read."""
+    """Return the parcels that are still readable in a corrupt engine."""
     at, end = mvcc.PARCELS
     found: list[Prepare] = []
     while at < end:

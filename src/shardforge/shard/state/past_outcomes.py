@@ -1,7 +1,7 @@
-"""Works out the outcomes of commands that a replica has skipped, from a later state that another node has sent.
+"""Derives the outcomes of commands that a replica has skipped from a later state that another node has sent.
 
-Applying them again could give another answer. A transaction's record, for example, would be there before its own
-command. An outcome that the state does not show is UNKNOWN.
+Simply applying them again could give a different result. For example, a transaction's commit record would already exist
+when its own command is applied. An outcome that cannot be derived from the state is UNKNOWN.
 
 PURE.
 """
@@ -63,7 +63,7 @@ _PLAIN: Final = (
 
 
 def changes_rows_only(entries: Sequence[Entry]) -> bool:
-    """Whether all entries leave the shard's span, its members and its seal as they are."""
+    """Whether none of the entries changes the shard's span, members or seal."""
     return all(entry.kind is EntryKind.NORMAL and all(map(_is_plain, _commands(entry))) for entry in entries)
 
 
@@ -94,6 +94,6 @@ def _outcome(application: Application, state: Engine, reached: Applied, command:
     if application.apply(Commit(command.txn, command.timestamp, command.term, command.writes)) is Outcome.REFUSED:
         return Outcome.REFUSED
     data = mvcc.record(state, command.anchor, command.txn)
-    if data is None:  # refused because of where its anchor is, or forgotten since
+    if data is None:  # either rejected because the anchor is in another shard, or removed since
         return Outcome.UNKNOWN
     return Outcome.APPLIED if decode_record(data).timestamp == command.timestamp else Outcome.REFUSED

@@ -1,10 +1,12 @@
-"""The last terms that a replica has applied. By them it proves that it has passed through a *mark*. PURE.
+"""Records a replica's recently applied terms, so that it can prove that it descends from an earlier state. PURE.
 
-A timestamp does not name a state. A shard loses commits when its disks are put back, when it is salvaged or recovered,
-or when the power fails without `fsync`, and then goes on to later timestamps. A term and an index name a state within
-one history, but two histories may use the same ones. So each term has a *stamp*, the timestamp of its first version.
+A *mark* identifies such an earlier state. A timestamp alone cannot: a shard loses commits when its disks are rolled
+back, when it is salvaged or recovered, or when the power fails without `fsync`, and it then continues with later
+timestamps. A term and an index identify a state within one history, but two histories may reuse them. So each term also
+has a *stamp*, the timestamp of its first version.
 
-Replicas that apply the same entries note the same terms, so any of them can check a mark. One that knows less refuses.
+Replicas that apply the same entries record the same terms, so any of them can verify a mark. A replica that lacks the
+information rejects the mark.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ _KEY: Final = mvcc.NOTES[0] + b"\x02"
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
-    """An applied entry, with what was known of its term by then."""
+    """Identifies an applied entry, with what was known about its term at that point."""
 
     shard: int
     term: int
@@ -34,25 +36,25 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
 
 class _Term(NamedTuple):
     shard: int
-    """A split's child also has the terms of its parent."""
+    """The shard that applied the term. A split's child also keeps the terms of its parent."""
     number: int
     first: int
-    """The index of its first entry. With 0, the entries of earlier terms are not noted."""
+    """The index of the term's first entry. If 0, entries of earlier terms are not recorded."""
     inherited: int = 0
-    """The last stamp before it, which serves until it has its own."""
+    """The last stamp before this term, which is used until the term has its own."""
     stamp: int = 0
     last: int = 0
-    """The index of its last entry; 0 while it lasts, or if an earlier release has ended it."""
+    """The index of the term's last entry. It is 0 for the current term, or if an earlier release ended the term."""
 
 
 _decode: Final = msgspec.msgpack.Decoder(list[_Term]).decode
 
 
 def _terms(reader: Reader, applied: Applied) -> list[_Term]:
-    """The noted terms, as if the present one ended now."""
+    """Return the recorded terms, as if the current one ended now."""
     try:
         data = reader.get(_KEY)
-    except DamageError:  # writes go on beside damage
+    except DamageError:  # corruption here must not block writes
         return []
     terms = [] if data is None else _decode(data)
     if terms and terms[-1].number == applied.term:
@@ -70,7 +72,7 @@ def _begun(terms: list[_Term], shard: int, number: int, first: int, stamp: int) 
 
 
 def note(reader: Reader, shard: int, before: Applied, term: int, stamp: int) -> list[Write]:
-    """The writes for a batch of one term's entries. `stamp` is the timestamp of its first version, or 0."""
+    """Return the writes that record the term of a batch. `stamp` is the timestamp of its first version, or 0."""
     terms = _terms(reader, before)
     if terms and terms[-1].number == term:
         return [_put([*terms[:-1], terms[-1]._replace(stamp=stamp, last=0)])] if stamp and not terms[-1].stamp else []
@@ -80,17 +82,17 @@ def note(reader: Reader, shard: int, before: Applied, term: int, stamp: int) -> 
 
 
 def inherit(reader: Reader, parent: Applied, shard: int, child: Applied) -> Write:
-    """The write by which a split's child goes on from its parent's terms."""
+    """Return the write that makes a split's child inherit its parent's terms."""
     return _begun(_terms(reader, parent), shard, child.term, child.index, 0)
 
 
 def give_up(term: int) -> Write:
-    """The write that voids all marks from before a term, also of the entries that the log will apply again."""
+    """Return the write that invalidates all marks from before `term`, including those of entries to be replayed."""
     return _put([_Term(0, term, 0)])
 
 
 def mark_of(reader: Reader, applied: Applied) -> Mark | None:
-    """The mark of the present state; None if its term is not noted."""
+    """Return the mark of the current state, or None if its term is not recorded."""
     terms = _terms(reader, applied)
     if not terms or terms[-1].number != applied.term:
         return None
@@ -99,13 +101,13 @@ def mark_of(reader: Reader, applied: Applied) -> Mark | None:
 
 
 def term_at(reader: Reader, applied: Applied, shard: int, index: int) -> int:
-    """The term of an entry that a state has applied, or 0 if it is not noted."""
+    """Return the term of an applied entry, or 0 if it is not recorded."""
     noted = (one for one in _terms(reader, applied) if one.shard == shard and 0 < one.first <= index <= one.last)
     return next((one.number for one in noted), 0)
 
 
 def has_passed(reader: Reader, applied: Applied, mark: Mark) -> bool:
-    """Whether the present state has come from that of a mark."""
+    """Whether the current state descends from the state that `mark` identifies."""
     return any(
         (term.shard, term.number, term.first) == (mark.shard, mark.term, mark.first)
         and mark.stamp in (term.inherited, term.stamp or term.inherited)

@@ -1,4 +1,5 @@
-"""How much of an entry commands take, and how a transaction's writes are cut into commands that are not too large.
+"""Estimates the sizes of commands, and splits a transaction's writes into commands of bounded size.
+
 PURE.
 """
 
@@ -28,22 +29,24 @@ from shardforge.shard.state.command import (
 )
 
 LARGE: Final = limits.declare(__name__, "LARGE", 4_000, small=3)
-"""A transaction with more writes than this streams them first, so that its commit does not hold up the others."""
+"""A transaction with more writes than this streams them first, so that its commit does not delay others."""
 DENSE: Final = 4 * LARGE
 """A *dense* transaction has up to this many writes, and does not stream them (`CommitProcess._is_dense`)."""
 COMMAND_BYTES_MAX = limits.declare(__name__, "COMMAND_BYTES_MAX", 1 << 18, small=2000)
-"""A transaction's writes in one shard are cut into commands of about this size, so that applying one does
-not hold up the event loop, nor fill the log with one entry."""
+"""The approximate size of the commands into which a transaction's writes in one shard are split.
+
+This keeps one command from blocking the event loop, and one entry from filling the log.
+"""
 _WRITE_OVERHEAD: Final = 64
 _WHOLE_COMMANDS: Final = 4
 _ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect, Age})
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
-    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut.
+    """Whether `chunks` would leave the writes in one piece. The largest value is ignored, as it cannot be split.
 
-    Writes that are cut become intents first, which doubles their cost. So one piece may have the bytes of several. It
-    has no more writes, since their number decides how long it takes to apply.
+    Split writes become intents first, which doubles their cost. So an unsplit command may have several commands' worth
+    of bytes. It may not have more writes, because their number determines how long it takes to apply.
     """
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
@@ -52,12 +55,12 @@ def fits_one_command(writes: Sequence[KeyValue]) -> bool:
 
 
 def are_small(writes: Sequence[KeyValue]) -> bool:
-    """Whether the keys and values of the writes have no more bytes together than one command may have."""
+    """Whether the total size of the keys and values is within the limit for one unsplit command."""
     return size_of(writes) - len(writes) * _WRITE_OVERHEAD <= _WHOLE_COMMANDS * COMMAND_BYTES_MAX
 
 
 def size_of(writes: Sequence[KeyValue]) -> int:
-    """About how many bytes of an entry the writes take."""
+    """Return the approximate size of the writes in a log entry."""
     size = len(writes) * _WRITE_OVERHEAD
     for key, value in writes:
         size += len(key)
@@ -67,7 +70,7 @@ def size_of(writes: Sequence[KeyValue]) -> int:
 
 
 def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
-    """The writes in pieces of about `COMMAND_BYTES_MAX`."""
+    """Split the writes into pieces of about `COMMAND_BYTES_MAX`."""
     if fits_one_command(writes):
         return [writes]
     pieces: list[Sequence[KeyValue]] = []
@@ -83,14 +86,14 @@ def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
 
 
 def weight(command: Command) -> int:
-    """About how many bytes of an entry the command takes."""
-    # An isinstance that fails is slow for these classes, so the frequent ones are told by their type.
+    """Return the approximate size of the command in a log entry."""
+    # A failing isinstance is slow for these classes, so the frequent ones are checked by exact type.
     if type(command) is Commit or type(command) is Prepare or type(command) is CommitRecord:
         return size_of(command.writes)
     if type(command) is Forget or type(command) is Collect:
         return _WRITE_OVERHEAD
     if type(command) is Resolve or type(command) is Link:
-        # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
+        # Applying reads each key's intent unless it is cached, removes it, and writes a version.
         return len(command.keys) * 4 * _WRITE_OVERHEAD
     if isinstance(command, CommitEach):
         return size_of(command.writes) + len(command.receipt[1])
@@ -106,7 +109,7 @@ def weight(command: Command) -> int:
 
 
 def piece_bytes(commands: Sequence[Command]) -> int:
-    """How many bytes of the commands are pieces of files, which pass no memtable."""
+    """Return how many bytes of the commands are pieces of files, which bypass the memtable."""
     return sum(
         [
             piece_bytes(one.commands) if isinstance(one, Run) else weight(one)
@@ -117,17 +120,17 @@ def piece_bytes(commands: Sequence[Command]) -> int:
 
 
 def assembles(commands: Sequence[Command]) -> bool:
-    """Whether applying the commands puts a large value together."""
+    """Whether applying the commands assembles a large value from fragments."""
     return any(isinstance(one, Assemble) or (isinstance(one, Run) and assembles(one.commands)) for one in commands)
 
 
 def are_ordinary(commands: Sequence[Command]) -> bool:
-    """Return whether the commands can share a batch with other entries: they only write pairs, and see earlier ones."""
+    """Whether the commands can share a batch with other entries: they only write pairs, and see earlier writes."""
     return all(type(one) in _ORDINARY or (isinstance(one, Run) and are_ordinary(one.commands)) for one in commands)
 
 
 def largest_value(writes: Sequence[KeyValue]) -> int:
-    """The size of the largest value in bytes; 0 where there is none."""
+    """Return the size of the largest value in bytes, or 0 if there is none."""
     largest = 0
     for _, value in writes:
         if value is not None and len(value) > largest:

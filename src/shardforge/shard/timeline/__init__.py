@@ -1,7 +1,7 @@
-"""This package says what timestamps mean: which time each belongs to, and which of them can still be read.
+"""Interprets timestamps: maps them to wall-clock times, and determines which of them can still be read.
 
-    timeline    turns a timestamp into a time or an age, and back
-    records     the timeline as the meta shard stores it
+    timeline    converts between timestamps and times or ages
+    records     stores the timeline in the meta shard
     horizon     the oldest versions that the cluster still needs
 
 `shard/oracle/` allocates the timestamps.

@@ -1,4 +1,4 @@
-"""Which old versions the cluster still needs. Every process learns it with each renewal of its membership. PURE."""
+"""Computes the GC horizon: the oldest versions that the cluster needs. Processes get it with lease renewals. PURE."""
 
 from __future__ import annotations
 
@@ -16,31 +16,31 @@ PROTECTED_START: Final = meta_key("hold")
 
 
 class ProtectedTimestamp(msgspec.Struct, frozen=True, array_like=True):
-    """A row of the meta shard that says which versions are kept for a backup or a slot, and until when."""
+    """A row in the meta shard that protects versions from garbage collection for a backup or a replication slot."""
 
     timestamp: Timestamp
     expires_us: int
-    """When the protection ends, as `Oracle.expiry_us` gives it."""
+    """When the protection expires, as computed by `Oracle.expiry_us`."""
     versions: bool
-    """Whether all versions are kept. Otherwise only the keys of deleted rows are remembered."""
+    """If true, all versions are kept. Otherwise only the keys of deleted rows are retained."""
     renewed: Timestamp = Timestamp(0)
-    """The timestamp from which its time counts."""
+    """The timestamp from which the protection's lifetime is measured."""
 
 
 decode_protected: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
 class Horizon(msgspec.Struct, frozen=True, array_like=True):
-    """What leaders may remove, and whether the disks have room."""
+    """What leaders may garbage-collect, and the state of the cluster's disks."""
 
     oldest: Timestamp = Timestamp(0)
-    """No process and no backup reads below it."""
+    """No process or backup reads below this timestamp."""
     deletions_since: Timestamp = Timestamp(0)
-    """The keys of rows that were deleted after this timestamp are remembered. With 0, none are."""
+    """The keys of rows deleted after this timestamp are retained. If 0, none are."""
     lacks_space: bool = False
-    """Whether some disk is nearly full. Retention gives way then."""
+    """Whether any disk is nearly full, which shortens the retention of old versions."""
     full: str = ""
-    """Which disks are so full that only deletes go on."""
+    """Describes the disks that are so full that only deletes are accepted."""
 
 
 def protected_in(meta: Reader) -> list[ProtectedTimestamp]:
@@ -54,7 +54,7 @@ def protected_in(meta: Reader) -> list[ProtectedTimestamp]:
 def horizon_of(
     readers: Iterable[Timestamp], protected: Sequence[ProtectedTimestamp], *, lacks_space: bool, full: str
 ) -> Horizon:
-    """The horizon, from the oldest reader of each process."""
+    """Compute the horizon from each process's oldest read timestamp and the protected timestamps."""
     oldest = min([*readers, *(one.timestamp for one in protected if one.versions)], default=Timestamp(0))
     deletions = min((one.timestamp for one in protected if not one.versions), default=Timestamp(0))
     return Horizon(oldest, deletions, lacks_space, full)

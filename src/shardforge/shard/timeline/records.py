@@ -1,6 +1,6 @@
-"""The timeline in the meta shard. Each segment is a record beside the window's, and is written by the same command.
+"""Stores the timeline in the meta shard. Each segment is a record written by `Window`, like the oracle's bound.
 
-So a segment needs no timestamp, and replicas of every release keep it. PURE.
+So storing a segment needs no timestamp, and replicas of every release can apply it. PURE.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ def _anchor(segment: Segment) -> bytes:
 
 
 def recording(segment: Segment) -> Window:
-    """The command that stores a segment."""
+    """Return the command that stores a segment."""
     return Window(_anchor(segment), Timestamp(segment.time_us))
 
 
 def forgetting(segment: Segment) -> Forget:
-    """The command that removes a segment."""
+    """Return the command that removes a segment."""
     return Forget(WINDOW_RECORD, _anchor(segment))
 
 
 def timeline_in(meta: Reader) -> Timeline:
-    """The timeline in the meta shard's engine. Raises DamageError."""
+    """Load the timeline from the meta shard's engine. Raises DamageError."""
     return Timeline(
         Segment(Timestamp(int.from_bytes(record.anchor[len(TIMELINE_PREFIX) :])), decode_record(record.data).timestamp)
         for record in mvcc.records(meta, TIMELINE_PREFIX, prefix_end(TIMELINE_PREFIX))

@@ -1,11 +1,12 @@
-"""Which timestamp belongs to which time. Whoever turns a timestamp into a time or an age, or back, asks a `Timeline`.
+"""Maps timestamps to wall-clock times and ages, and back. All such conversions must go through a `Timeline`.
 
-Most timestamps are the cluster's time in microseconds. But they never go back, and at times they skip ahead: at an
-election, at the commit of a load, or because all clocks were set back. So each such event begins a *segment*, in which
-timestamps advance at half the speed of time until they have lost their lead.
+Most timestamps equal the cluster's time in microseconds. But timestamps never decrease, and they sometimes get ahead of
+the time: at an election, at the commit of a bulk load, or when all clocks are set back. Each such event starts a
+*segment*, in which timestamps advance at half the speed of time until the time has caught up.
 
-An *age* counts only the time that has passed within segments. So no jump of a clock makes anything old, and neither
-does a time in which the cluster was down.
+An *age* counts only the time that has passed within segments. So neither a clock jump nor cluster downtime makes
+anything older.
+
 PURE.
 """
 
@@ -19,9 +20,9 @@ from typing import Final, NamedTuple
 from shardforge.ids import INFINITY, Timestamp
 
 SEGMENTS_MAX: Final = 2000
-"""Older segments are forgotten, and their timestamps are taken for times."""
+"""Older segments are discarded, and their timestamps are then interpreted directly as times."""
 SLOWNESS: Final = 2
-"""While timestamps are ahead of the time, each one lasts this many microseconds."""
+"""While timestamps are ahead of the time, they advance by one per this many microseconds."""
 
 
 class Segment(NamedTuple):
@@ -32,11 +33,11 @@ class Segment(NamedTuple):
 
 
 ORIGIN: Final = Segment(Timestamp(0), 0)
-"""The segment before all that are recorded. In it a timestamp is its time."""
+"""The implicit segment before all recorded ones, in which a timestamp equals its time."""
 
 
 def timestamp_in(segment: Segment, time_us: int) -> Timestamp:
-    """The timestamp that a segment has come to at a time."""
+    """Return the timestamp that a segment has reached at a given time."""
     slow = segment.timestamp + (time_us - segment.time_us) // SLOWNESS
     return Timestamp(max(time_us, slow))
 
@@ -47,7 +48,7 @@ def _time_in(segment: Segment, timestamp: int) -> int:
 
 
 class Timeline:
-    """Some consecutive segments. It never changes."""
+    """An immutable sequence of consecutive segments."""
 
     def __init__(self, segments: Iterable[Segment] = ()) -> None:
         self.segments = tuple(segments)
@@ -56,13 +57,13 @@ class Timeline:
         self.newest = self._starts[-1]
         """The first timestamp of the last segment."""
         self._uptimes = [0]
-        """How much time had passed within segments when each one began."""
+        """For each segment, the total time that had passed within earlier segments when it started."""
         for segment, following in pairwise(self._all):
             end_us = min(_time_in(segment, following.timestamp), following.time_us)
             self._uptimes.append(self._uptimes[-1] + max(0, end_us - segment.time_us))
 
     def extended(self, segments: Sequence[Segment]) -> Timeline:
-        """The timeline with those of some segments that it lacks at its end."""
+        """Return the timeline extended by those of `segments` that are newer than its last one."""
         new = [segment for segment in segments if segment.timestamp > self.newest]
         return Timeline([*self.segments, *new][-SEGMENTS_MAX:]) if new else self
 
@@ -71,7 +72,7 @@ class Timeline:
         return () if timestamp >= self.newest else self.segments[self._place(timestamp) :]
 
     def between(self, first: Timestamp, last: Timestamp) -> tuple[Segment, ...]:
-        """The segments that date the timestamps from one to another."""
+        """Return the segments that cover the timestamps from `first` to `last`."""
         return self.segments[max(0, self._place(first) - 1) : self._place(last)]
 
     def _place(self, timestamp: int) -> int:
@@ -80,13 +81,14 @@ class Timeline:
     # ---- times -----------------------------------------------------------------------------------
 
     def time_of(self, timestamp: int) -> int:
-        """The cluster's time when a timestamp was given."""
+        """Return the cluster's time at which a timestamp was allocated."""
         return _time_in(self._all[self._place(timestamp)], timestamp)
 
     def timestamp_at(self, time_us: int) -> Timestamp:
-        """The timestamp of a time: all that was committed by then is at or below it.
+        """Return the timestamp for a time. Everything that was committed by that time is at or below it.
 
-        A time that came twice means the later one. A time that never came means the next one that did.
+        If the time occurred twice, the later occurrence is used. If it was skipped, the next time that did occur is
+        used.
         """
         end = INFINITY
         for segment in reversed(self.segments):
@@ -101,11 +103,11 @@ class Timeline:
     # ---- ages ------------------------------------------------------------------------------------
 
     def age_us(self, timestamp: int, now: Timestamp) -> int:
-        """How old a timestamp is at another one."""
+        """Return the age of `timestamp` as of `now`."""
         return max(0, self._uptime(now) - self._uptime(timestamp))
 
     def before(self, now: Timestamp, age_us: int) -> Timestamp:
-        """Return a timestamp at and below which all are at least `age_us` old at `now`, or 0 if there is none."""
+        """Return the timestamp that is `age_us` old at `now`, or 0 if there is none. All earlier ones are older."""
         uptime = self._uptime(now) - age_us
         if uptime < 0:
             return Timestamp(0)

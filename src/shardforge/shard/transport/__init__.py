@@ -1,6 +1,6 @@
-"""This package carries Raft messages, calls and answers between processes.
+"""Carries Raft messages, calls and answers between processes.
 
-wire        encodes and decodes them
-peers       collects all that one process has for another in one frame
-detours     sends by way of other nodes where the direct link is cut
+wire        serializes and deserializes them
+peers       batches everything that one process sends to another into one frame
+detours     relays through other nodes when the direct link is broken
 """

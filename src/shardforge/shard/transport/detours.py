@@ -1,7 +1,7 @@
-"""`ports.Network` that sends frames and calls by way of other nodes where the direct link is cut.
+"""Implements a `ports.Network` that relays frames and calls through other nodes when a direct link is broken.
 
-Replication and the controller's upkeep use it, so a cut costs no vote and no copy. The calls of sessions do not.
-The sender names the whole way, so nothing can go round in a circle.
+Replication and the controller's maintenance traffic use it, so a broken link loses no vote and no replica. The calls of
+sessions do not. The sender specifies the whole route, so messages cannot loop.
 """
 
 from __future__ import annotations
@@ -18,34 +18,34 @@ from shardforge.ports import CALL_SECONDS, CallHandler, Network
 from shardforge.rpc.calls import Method, pack, unpack
 
 FRAME: Final = ""
-"""A relayed frame has this in place of a method's name."""
+"""The method name that marks a relayed frame."""
 
 
 class Relayed(msgspec.Struct, frozen=True, array_like=True):
-    """A call or a frame on a detour."""
+    """A call or a frame that is being relayed."""
 
     origin: NodeId
     way: Sequence[NodeId]
-    """The nodes that come after the receiver. It is meant for the last one."""
+    """The remaining hops after the receiver. The last one is the destination."""
     method: str
     body: bytes
     seconds: float
     claim: int = 0
-    """The origin's claim to its id. The nodes on the way may not know of a higher one."""
+    """The generation of the origin's claim to its node id. Intermediate nodes may not know of a higher one."""
 
 
 RELAY: Final = Method("relay", Relayed, bytes)
 
 
 class Detours:
-    """One node's network, with the ways round its cut links."""
+    """One node's network, with routes around its broken links."""
 
     def __init__(self, node: NodeId, network: Network) -> None:
         self.ways: Mapping[NodeId, Sequence[NodeId]] = {}
-        """The nodes through which each node behind a cut is reached, ending with that node."""
+        """The route to each node whose direct link is broken, ending with that node."""
         self.claim = 0
         self.admit: Callable[[NodeId, int], bool] = lambda _node, _claim: True
-        """Says whether a process with this claim may speak as that node."""
+        """Returns whether a process with this claim may act as that node."""
         self._node = node
         self._network = network
         self._handlers: dict[str, CallHandler] = {}
@@ -64,11 +64,11 @@ class Detours:
         return self._network.progress(node)
 
     def is_clear(self, node: NodeId) -> bool:
-        """Whether the direct link is in use, and clear."""
+        """Whether the direct link is in use and is not congested or broken."""
         return node not in self.ways and self._network.is_clear(node)
 
     def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler for the end of a direct connection."""
+        """Set the handler for when a direct connection closes."""
         self._network.on_broken(handler)
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
@@ -76,14 +76,14 @@ class Detours:
         self._network.on_lost(handler)
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame, which may be lost. On a detour it may also be overtaken."""
+        """Send a frame. It may be lost, and if it is relayed it may also be reordered."""
         if node in self.ways:
             self.call(node, FRAME, frame).add_done_callback(lambda sent: sent.cancelled() or sent.exception())
         else:
             self._network.send(node, frame)
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame of answers. Their calls have come by the direct link, which may be cut by now."""
+        """Send a frame of answers. Their calls arrived on the direct link, which may have broken since."""
         (self.send if node in self.ways else self._network.send_back)(node, frame)
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
@@ -94,7 +94,7 @@ class Detours:
         return self._pass_on(Relayed(self._node, way, method, body, seconds, self.claim))
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Set the handler for the frames that arrive, by whichever way."""
+        """Set the handler for incoming frames, whether direct or relayed."""
 
         def take(origin: NodeId, frame: bytes) -> bytes:
             handler(origin, frame)
@@ -104,7 +104,7 @@ class Detours:
         self._network.on_frame(handler)
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Let `handler` answer the calls of one method, by whichever way they come."""
+        """Register `handler` for the calls of one method, whether direct or relayed."""
         self._handlers[method] = handler
         self._network.serve(method, handler)
 

@@ -1,8 +1,10 @@
-"""One frame to each other process carries the Raft messages of all shards, calls to its leaders, and answers.
+"""Batches all traffic to another process into *frames*: Raft messages of all shards, calls to leaders, and answers.
 
-Frames wait while more keeps coming for them, but never for a timer. They may be lost, late or repeated.
-Calls and answers get only a little room in a frame, so that they hold up no heartbeat. They get none unless the direct
-link works both ways. What finds no room goes alone, by `Network.call`.
+A frame is held back while more content keeps arriving, but never waits for a timer. Frames may be lost, delayed or
+duplicated.
+
+Calls and answers get only limited space in a frame, so that they do not delay heartbeats. They get none unless the
+direct link works in both directions. Whatever does not fit is sent separately with `Network.call`.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ from shardforge.raft.messages import Message
 from shardforge.shard.transport.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
 
 WAIT_NS: Final = 1_000_000
-"""A frame waits for more content until this long after the last frames were sent, at most."""
+"""A frame waits for more content until at most this long after the previous frames were sent."""
 ROOM_BYTES: Final = 256 * 1024
 REMEMBERED_FRAMES: Final = 1024
-"""A repeated frame is recognized, unless more than this many others have overtaken it."""
+"""A duplicate frame is detected unless more than this many other frames have arrived in between."""
 
 _raw: Final[Callable[[bytes], object]] = msgspec.Raw
 
@@ -40,13 +42,13 @@ class _Unsent:
 
 
 class Peers:
-    """The frames of one process."""
+    """Sends and receives the frames of one process."""
 
     def __init__(self, network: Network, clock: Clock, on_raft: Callable[[NodeId, Sequence[Addressed]], None]) -> None:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
         self.preface: Callable[[int], Message] | None = None
-        """Makes the message that precedes all Raft messages to a node, unless the node is `informed`."""
+        """Builds the message that precedes all Raft messages to a node, unless the node is in `informed`."""
         self.informed: set[int] = set()
         self._last_calls: list[Callable[[], None]] = []
         self._on_raft = on_raft
@@ -55,13 +57,16 @@ class Peers:
         self._unsent: dict[int, _Unsent] = {}
         self._due = False
         self._stirred = False
-        """Whether anything was added since the frames last looked whether to leave."""
+        """Whether anything was added since `_flush` last checked."""
         self._items = 0
         self._shared = False
-        """Whether the last frames had several items. If not, a single item waits for nothing."""
+        """Whether the previous frames had several items. If not, a single item is sent without delay."""
         self._sent_ns = 0
         self._number = clock.wall_us()
-        """The number of the last frame. A process that starts again does not use its former numbers."""
+        """The number of the last frame.
+
+        It starts from the wall clock, so that a restarted process reuses no numbers.
+        """
         self._seen: set[int] = set()
         self._seen_before: set[int] = set()
         network.on_frame(self._on_frame)
@@ -72,7 +77,7 @@ class Peers:
             self._unsent_to(message.to).raft.append((shard, message))
 
     def try_call(self, node: NodeId, envelope: bytes) -> bool:
-        """Send a call, if there is room for it."""
+        """Add a call to the next frame. Return False if it does not fit."""
         unsent = self._unsent_to(node)
         fits = self._takes(node, unsent, len(envelope))
         if fits:
@@ -80,7 +85,7 @@ class Peers:
         return fits
 
     def try_answer(self, node: NodeId, number: int, answer: bytes) -> bool:
-        """Send an answer, if there is room for it. Else the caller is told `Working`, and so comes to fetch it."""
+        """Add an answer to the next frame. If it does not fit, send `Working` so that the caller fetches it."""
         unsent = self._unsent_to(node)
         fits = self._takes(node, unsent, len(answer))
         unsent.answers.append((number, _raw(answer if fits else WORKING)))
@@ -95,12 +100,12 @@ class Peers:
         return True
 
     def before_leaving(self, callback: Callable[[], None]) -> None:
-        """Have the frames leave soon, and call `callback` once just before. It may still add calls to them."""
+        """Schedule a flush, and call `callback` once just before it. The callback may still add calls to the frames."""
         self._last_calls.append(callback)
         self._stir()
 
     def _stir(self) -> None:
-        """Note that there is more to send, and have the frames leave soon."""
+        """Record that there is more to send, and schedule a flush."""
         self._stirred = self._due or self._shared
         self._items += 1
         if not self._due:
@@ -150,7 +155,7 @@ class Peers:
             self.on_answers(frame.answers)
         if frame.calls and self._is_new(frame.number << 16 | sender):
             lone = len(frame.calls) == 1 and not (self._due or self._shared or frame.raft or frame.answers)
-            self._due = self._due or lone  # its answer leaves from here, which saves an iteration of the event loop
+            self._due = self._due or lone  # flush its answer below, saving an iteration of the event loop
             try:
                 self.on_calls(sender, frame.calls)
             finally:
@@ -159,7 +164,7 @@ class Peers:
                     self._flush()
 
     def _is_new(self, name: int) -> bool:
-        """Return False for a frame that the network has repeated. Only a caller may repeat a call (rule R5)."""
+        """Return False for a frame that the network has duplicated. Only a caller may retry a call (rule R5)."""
         if name in self._seen or name in self._seen_before:
             return False
         if len(self._seen) >= REMEMBERED_FRAMES:

@@ -1,4 +1,4 @@
-"""Frames, calls to leaders and their answers as bytes."""
+"""Serializes frames, calls to leaders, and their answers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from shardforge.shard.calls import commits, controller, copies, feeds, locks, lo
 from shardforge.shard.calls.messages import Answer, Call, Moved, Working
 
 METHOD: Final = "shard"
-"""The name of the network's method for a single call that does not go in a frame."""
+"""The RPC method for a single call that is not sent in a frame."""
 
 
 def _union_of(base: type[msgspec.Struct]) -> Any:
-    """The union of all calls, or of all answers. msgspec refuses it if two kinds have the same tag."""
+    """Return the union type of all calls or all answers. msgspec rejects it if two types have the same tag."""
     subjects = (messages, reads, stored, feeds, locks, commits, lone_changes, copies, controller)
     kinds = [one for subject in subjects for one in vars(subject).values() if isinstance(one, type)]
     return reduce(operator.or_, [one for one in kinds if issubclass(one, base) and one.__struct_config__.tag])
@@ -30,16 +30,16 @@ AnyCall: Any = _union_of(Call)
 AnyAnswer: Any = _union_of(Answer)
 
 type Envelope = tuple[ShardId, int, int, bool, Call[Answer] | None]
-"""The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
+"""The shard, the tenure, the call's number, whether it is a retry, and the call (None to poll after `Working`)."""
 type _Envelope = tuple[ShardId, int, int, bool, AnyCall | None]
 type Returned = tuple[int, Answer | bytes | None]
-"""A call's number, and its answer or its encoded refusal. None asks for the call again."""
+"""A call's number, and its answer or encoded error. None asks the caller to resend the call."""
 type _Returned = tuple[int, AnyAnswer | bytes | None]
 type Addressed = tuple[ShardId, Message]
 
 
 class Frame[C, R](msgspec.Struct, frozen=True):
-    """All that one process has for another at the moment. Raft's messages without anything else are a bare list."""
+    """A batch of messages from one process to another. A frame with only Raft messages is sent as a plain list."""
 
     number: int
     raft: Sequence[Addressed] = ()
@@ -57,12 +57,12 @@ WORKING: Final = encode(Working())
 
 
 def decoder_of[T](kind: type[T]) -> msgspec.msgpack.Decoder[T]:
-    """A decoder for the messages of a call that is too frequent for `rpc.calls.unpack`."""
+    """Return a decoder for the messages of an RPC that is too frequent for `rpc.calls.unpack`."""
     return msgspec.msgpack.Decoder(kind)
 
 
 def decode[T](data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
-    """The message in some bytes. Raises NetworkError 08P01."""
+    """Deserialize a message. Raises NetworkError 08P01."""
     try:
         return decoder.decode(data)
     except msgspec.MsgspecError as error:
@@ -70,6 +70,6 @@ def decode[T](data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
 
 
 def decode_frame(data: bytes) -> Frame[Envelope, Returned]:
-    """The frame in some bytes. Raises NetworkError 08P01."""
+    """Deserialize a frame. Raises NetworkError 08P01."""
     frame: Frame[Envelope, Returned] | list[Addressed] = decode(data, _FRAMES)
     return Frame(0, frame) if isinstance(frame, list) else frame
