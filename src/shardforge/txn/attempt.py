@@ -1,4 +1,8 @@
-"""What one attempt to commit asks of each shard, by the map of the shards as it is now."""
+"""Plans one commit attempt by partitioning a transaction according to the current shard map.
+
+The plan lists the writes that each shard receives and the reads and locks that each shard must validate. It also
+chooses the anchor, which is the written key whose shard stores the commit record.
+"""
 
 from __future__ import annotations
 
@@ -21,42 +25,45 @@ if TYPE_CHECKING:
 
 READS_A_CALL: Final = limits.declare(__name__, "READS_A_CALL", 2_000, small=2)
 UNSORTED_MAX: Final = limits.declare(__name__, "UNSORTED_MAX", 16, small=1)
-"""More writes are sorted, which saves each replica's engine a third of its time. For fewer it saves nothing."""
+"""Larger sets of writes are sorted, which saves each replica's engine a third of its time.
+
+Smaller ones gain nothing.
+"""
 
 
 class Attempt:
-    """A transaction's writes, locks and reads, by shard. Dividing many reads yields."""
+    """A transaction's writes, locks and reads, grouped by shard. The constructor may yield if there are many reads."""
 
     def __init__(self, router: Router[Shard], transaction: Transaction, earlier: Attempt | None) -> None:
         self.parts = _parts(router, transaction)
         self.anchor: bytes = _anchor(transaction, self.parts) if earlier is None else earlier.anchor
-        """The written key beside which the record is. It is chosen once, because intents name it."""
+        """The written key next to which the commit record is stored. Retries reuse it, because intents refer to it."""
         self.home = router.shard_of(self.anchor)
         self.lock_epochs = transaction.row_locks.present()
         self.checks = _checks(router, transaction, self.lock_epochs)
         self.reads: Reads | None = None
-        """The reads that the deciding call checks. It checks the locks in its shard too."""
+        """The reads that the deciding call validates. That call also validates the locks in its shard."""
         portions = self.checks.pop(self.home, None) if self.checks else None
         if portions:
             self.reads = portions.pop()
             if portions:
                 self.checks[self.home] = portions
         self.timestamp = Timestamp(0)
-        """The commit timestamp of an attempt in two phases, once it is allocated."""
+        """The commit timestamp of a two-phase attempt, or 0 until it is allocated."""
 
     def reaches_all_locks(self) -> bool:
-        """Whether every shard that knows the transaction gets `Prewrite` or `Check`, and so hears of its COMMIT."""
+        """Whether every shard that knows of the transaction receives `Prewrite` or `Check`, and so learns of COMMIT."""
         return all(shard in self.parts or shard in self.checks for shard in self.lock_epochs)
 
 
 def is_large(transaction: Transaction) -> bool:
-    """Whether its leaders end a transaction in steps."""
+    """Whether the transaction is so large that its leaders finish it in several steps."""
     locks = transaction.row_locks
     return transaction.streamed is not None or locks.spans is not None or len(locks.held) > LOCKS_A_TURN
 
 
 def _parts(router: Router[Shard], transaction: Transaction) -> dict[Shard, list[KeyValue]]:
-    """The writes of each shard; none where they were streamed."""
+    """Group the writes by shard. The lists are empty if the writes were already streamed as intents."""
     parts: dict[Shard, list[KeyValue]] = {}
     if transaction.streamed is not None:
         parts = {shard: [] for shard in current_shards(router, transaction.streamed.shards)}
@@ -65,7 +72,7 @@ def _parts(router: Router[Shard], transaction: Transaction) -> dict[Shard, list[
             parts.setdefault(router.shard_of(write[0]), []).append(write)
     for shard, writes in parts.items():
         if len(writes) > UNSORTED_MAX:
-            writes.sort()  # no two have the same key, so no values are compared
+            writes.sort()  # keys are unique, so values are never compared
         transaction.row_locks.enter(transaction, shard)
     return parts
 
@@ -78,7 +85,7 @@ def _anchor(transaction: Transaction, parts: dict[Shard, list[KeyValue]]) -> byt
 
 
 def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
-    """The anchor's writes need no intents, and a shard that is led here needs no messages."""
+    """Rank a shard as the anchor's shard. Its writes need no intents, and a local leader needs no messages."""
     shard, writes = part
     return largest_value(writes) > COMMAND_BYTES_MAX, shard.local is not None, len(writes)
 
@@ -86,7 +93,10 @@ def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
 def _checks(
     router: Router[Shard], transaction: Transaction, lock_epochs: dict[Shard, Timestamp]
 ) -> dict[Shard, list[Reads]]:
-    """The shards that rule R3 asks, each with what was read there. A prewrite stands for the lock of a written row."""
+    """Return the shards that must validate the commit (rule R3), each with the reads made there.
+
+    The lock on a written row needs no check, because the prewrite covers it.
+    """
     checks: dict[Shard, list[Reads]] = {}
     if is_large(transaction):
         checks = {shard: [] for shard, lock_epoch in lock_epochs.items() if lock_epoch != NO_LOCKS}
@@ -104,7 +114,7 @@ def _checks(
 
 
 def _portion(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:
-    """The portion of a shard's reads that has room for one more."""
+    """Return the shard's last batch of reads, or start a new batch if that one is full."""
     portions = checks.setdefault(shard, [])
     if not portions or len(portions[-1].keys) + len(portions[-1].spans) >= READS_A_CALL:
         portions.append(Reads(snapshot, [], []))

@@ -1,4 +1,4 @@
-"""A transaction's scans as asynchronous iterators of chunks, and the count of a span's rows by its keys."""
+"""Wraps scans as asynchronous iterators of chunks, and counts the rows of a span without reading their values."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from shardforge.txn.reader import Reader
 
 KEYS_A_TURN = limits.declare(__name__, "KEYS_A_TURN", 1024, small=4)
-"""Keys that are counted before others run."""
+"""Number of keys to count before yielding to the event loop."""
 
 
 async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk]:
-    """The chunks of a scan, which grow from about `size` rows on."""
+    """Iterate over a scan in chunks that start at about `size` rows and then grow."""
     with closing(scan):
         while (chunk := await scan.next(size)) is not None:
             yield chunk
@@ -33,7 +33,10 @@ async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk]:
 
 
 async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk]:
-    """The chunks of a scan without the keys of other tables, which own writes and older leaders still bring."""
+    """Iterate over a scan, dropping other tables' keys.
+
+    Buffered writes and older leaders can still return such keys.
+    """
     with closing(scan):
         while (chunk := await scan.next(CHUNK_MAX)) is not None:
             if own := [pair for pair in chunk if owns(pair[0])]:
@@ -43,9 +46,9 @@ async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerato
 async def count_spans(
     view: Reader, coordinator: Coordinator, spans: Sequence[tuple[bytes, bytes]]
 ) -> AsyncGenerator[int]:
-    """How many rows there are in the spans, portion by portion. Their bounds are prefixes of keys.
+    """Count the rows in the spans, yielding partial counts. The span bounds must be key prefixes.
 
-    Of shards that are read here, only keys are read.
+    Where a shard can be read locally, only its keys are read.
     """
     timestamp = await view.read_timestamp()
     coordinator.snapshots.pin(timestamp)
@@ -55,7 +58,7 @@ async def count_spans(
             alone = view.reads is None and view.streamed is None and not written
             reader = view.replica_of(start, end, timestamp) if alone else None
             if reader is not None and reader.stores_span(start, end, timestamp):
-                with suppress(DamageError):  # `scan` knows what to do
+                with suppress(DamageError):  # the fallback scan below handles corruption
                     counted = await _count_keys(reader, start, end, timestamp)
                     if counted is not None:
                         yield counted
@@ -68,8 +71,8 @@ async def count_spans(
 
 
 async def _count_keys(reader: VersionReader, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
-    """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
-    # What is prewritten from now on allocates a timestamp above this reader's.
+    """Count a span's rows from its keys alone. Return None if most keys are old versions, which a scan skips faster."""
+    # Any commit that is prewritten from now on gets a timestamp above this reader's.
     engine_keys = reader.readable.keys(*mvcc.versions_of(start, end))
     total, looked, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):

@@ -1,11 +1,14 @@
-"""Guards and claims: how transactions learn of each other's uncommitted values (docs/internals/transactions.md).
+"""Lets transactions detect conflicts between their uncommitted values (docs/internals/transactions.md).
 
-A *guard* is a key that stands for a group of rows which may conflict. A writer shares the guard, and locks a *claim*
-for each value that it adds. The same call lists the claims of the guard's other holders. So of two writers, the later
-one sees the earlier one's value, and can wait for its claim as for a row.
-Where claims would be too many, or the cluster's version lacks them, a writer holds the guard exclusively instead.
+Deferrable keys and exclusion constraints use two kinds of lock for this. A *guard* is a key that represents a group of
+rows that could conflict. A *claim* is a key under a guard that encodes one new value. A writer takes a shared lock on
+the guard and an exclusive lock on a claim for each value that it adds. The same call returns the claims of the guard's
+other holders. The later of two writers therefore sees the earlier one's value, and can wait for that claim as it would
+for a row lock.
 
-Invariant: whoever holds a claim also holds its guard.
+A writer that would need too many claims locks the guard exclusively instead.
+
+Invariant: a transaction that holds a claim also holds its guard.
 """
 
 from __future__ import annotations
@@ -27,18 +30,21 @@ from shardforge.txn.rows import HeldLock, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
 CLAIMS_MAX: Final = limits.declare(__name__, "CLAIMS_MAX", 4096, small=8)
-"""A transaction with this many claims takes further guards exclusively, because claims cannot be escalated."""
+"""A transaction with this many claims locks further guards exclusively, because claims cannot be escalated."""
 CLAIMS_A_GUARD: Final = limits.declare(__name__, "CLAIMS_A_GUARD", 256, small=2)
-"""A wildcard stands for a transaction's further values under one guard. Each rival would have to compare them all."""
+"""Maximum claims of one transaction under one guard, since every other writer must compare them all.
+
+A wildcard claim covers any further values.
+"""
 VALUE_BYTES_MAX: Final = 1024
-"""A wildcard stands for a larger value."""
+"""Larger values are covered by a wildcard claim."""
 
 type Claim = tuple[bytes, bytes]
-"""A guard, and the key of a claim under it."""
+"""A guard and the key of one claim under it."""
 
 
 class Claims:
-    """The locks for one check of new values. `take` is followed by `keep` or `give_back`."""
+    """The locks for one constraint check of new values. Call `take`, and then either `keep` or `give_back`."""
 
     def __init__(self, transaction: Transaction) -> None:
         if transaction.row_locks.claims is None:
@@ -48,14 +54,20 @@ class Claims:
         self._new: dict[bytes, list[bytes]] = {}
         """The keys of the new claims under each guard, in the order of their values."""
         self._exclusive: dict[bytes, HeldLock | None] = {}
-        """The guards that are taken exclusively, each with its lock before that."""
+        """The guards that are locked exclusively, each with the lock that the transaction held on it before."""
         self.are_exact = True
-        """Whether each value has a claim of its own, so that some of them can be given back."""
+        """Whether each value has its own claim, so that a subset of the claims can be released."""
         self.rivals: dict[bytes, Sequence[bytes]] = {}
-        """The others' claims under each guard that is held. Any other guard has to be waited for."""
+        """Other transactions' claims under each acquired guard.
+
+        The caller must wait for any guard that is missing here.
+        """
 
     async def take(self, wanted: Mapping[bytes, Sequence[bytes]]) -> None:
-        """Cover all values under these guards. It waits only for the guards that it takes exclusively."""
+        """Acquire locks that cover all the values under these guards.
+
+        Waits only for guards that it locks exclusively.
+        """
         transaction = self._transaction
         self._plan_exact(wanted)
         self.are_exact = len(self._new) == len(wanted)
@@ -71,7 +83,10 @@ class Claims:
         await self._lock_planned()
 
     async def take_exact(self, wanted: Mapping[bytes, Sequence[bytes]]) -> None:
-        """Cover the values of those guards that need neither a wildcard nor an exclusive lock. It waits for nobody."""
+        """Acquire claims only under the guards that need neither a wildcard nor an exclusive lock.
+
+        Never waits for a lock.
+        """
         self._plan_exact(wanted)
         await self._lock_planned()
 
@@ -94,13 +109,13 @@ class Claims:
         return bool(own) and claimed_value(own[-1]) == ANY_VALUE
 
     def _may_share(self, guard: bytes) -> bool:
-        """Whether claims are of use under a guard. Its leader would miss those that lie in another shard."""
+        """Whether claims can be used under a guard. If a shard boundary divides them, its leader would miss some."""
         coordinator = self._transaction.coordinator
         is_cut = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
         return not is_cut and not holds(self._transaction, guard, LockStrength.UPDATE)
 
     async def _lock_planned(self) -> None:
-        """Ask the shards in the order of their keys, so that of two writers one is usually the first in all."""
+        """Call the shards in key order, so that the same one of two writers usually arrives first at all of them."""
         left = sorted(self._new)
         while left:
             await _flush(self._transaction)
@@ -110,7 +125,10 @@ class Claims:
                 del left[: len(guards)]
 
     async def _lock_in(self, shard: Shard, guards: Sequence[bytes]) -> bool:
-        """Make one call. False: the next leader has to be asked (rule R6)."""
+        """Lock the guards of one shard in one call.
+
+        Return False if the caller must retry at the next leader (rule R6).
+        """
         transaction, locks = self._transaction, self._transaction.row_locks
         wanted = [(guard, self._new[guard]) for guard in guards]
         locks.enter(transaction, shard)
@@ -134,29 +152,29 @@ class Claims:
         return True
 
     def keep(self) -> None:
-        """Keep all locks until the transaction ends, and write the exclusive guards.
+        """Keep all locks until the transaction ends, and write a deletion to each exclusively locked guard.
 
-        Only the lock on a written key can be escalated. A deletion serves that purpose, and leaves nothing behind.
+        Only a lock on a written key can be escalated. A deletion counts as a write but leaves no data behind.
         """
         for guard in each(self._exclusive):
             self._transaction.delete(guard)
 
     def beyond(self, counts: Mapping[bytes, int]) -> list[Claim]:
-        """The new claims, without those of the first values of each guard. `counts` says how many these are."""
+        """Return the new claims, omitting the first `counts[guard]` claims of each guard."""
         return [(guard, key) for guard, keys in each(self._new.items()) for key in keys[counts.get(guard, 0) :]]
 
     async def give_back(self, kept: Mapping[bytes, int]) -> None:
-        """Give the locks back. `kept` says how many of the first values of a guard stay, if the claims `are_exact`."""
+        """Release the locks. If `are_exact` is set, the claims of the first `kept[guard]` values are kept."""
         transaction = self._transaction
         release(transaction, self.beyond(kept))
         for guard, before in each(self._exclusive.items()):
-            if guard in transaction.locks:  # else it was escalated
+            if guard in transaction.locks:  # otherwise the lock was escalated
                 set_back(transaction, guard, before)
         await _flush(transaction)
 
 
 def release(transaction: Transaction, claims: Sequence[Claim]) -> None:
-    """Give back those of the claims that are held, and each shared guard with its last claim."""
+    """Release those of the claims that are held. A shared guard is released with its last claim."""
     held = transaction.row_locks.claims
     assert held is not None, "`Claims` has made them"
     for guard, key in each(claims):
@@ -166,7 +184,10 @@ def release(transaction: Transaction, claims: Sequence[Claim]) -> None:
 
 
 async def wait_for(transaction: Transaction, key: bytes) -> None:
-    """Wait until no other transaction holds a claim, a guard or an entry exclusively. Raises 40P01 and 55P03."""
+    """Wait until no other transaction has an exclusive lock on a claim, guard or index entry.
+
+    Raises 40P01 and 55P03.
+    """
     await _flush(transaction)
     await transaction.row_locks.take(transaction, key, LockStrength.KEY_SHARE, LockWaitPolicy.ALWAYS)
     transaction.row_locks.restore(key)
@@ -174,7 +195,7 @@ async def wait_for(transaction: Transaction, key: bytes) -> None:
 
 
 async def is_staying(transaction: Transaction, entry: bytes) -> bool:
-    """Whether a committed entry is still there, and no other transaction has removed it."""
+    """Whether a committed index entry still exists and no other transaction is removing it."""
     locks = transaction.row_locks
     granted, newest = await locks.take(transaction, entry, LockStrength.KEY_SHARE, LockWaitPolicy.NEVER)
     if granted:
@@ -183,6 +204,6 @@ async def is_staying(transaction: Transaction, entry: bytes) -> bool:
 
 
 async def _flush(transaction: Transaction) -> None:
-    """Let the leaders free what was given back. They would refuse that once a later call has overtaken it."""
+    """Wait until the leaders have freed the released locks. They would reject a release that a later call overtook."""
     await transaction.row_locks.returned()
     await transaction.row_locks.wait_until_freed()

@@ -1,22 +1,22 @@
 """Runs COMMIT in the client's process, from the first call to the outcome (rules R1, R3 and R5).
 
-A transaction that has touched one shard sends it a single `OnePhaseCommit`. Any other takes these steps:
+A transaction that has touched only one shard sends it a single `OnePhaseCommit`. Any other takes these steps:
 
-    1. `Prewrite` goes to all written shards at once. From now on, readers of the written rows wait for the outcome.
-    2. The commit takes the largest of the timestamps that their leaders have allocated.
+    1. `Prewrite` goes to all written shards in parallel. From then on, readers of those rows wait for the outcome.
+    2. The commit takes the largest of the timestamps that those shards' leaders have allocated.
     3. `Check` goes to the shards where the transaction has read, or has locked rows without writing them.
     4. `Decide` makes the anchor's leader write the commit record. The transaction is committed once a majority has it.
-    5. `Finish` frees the locks, and lets the intents become versions.
+    5. `Finish` releases the locks, and lets the leaders resolve the intents into versions.
 
-One run through these steps is an *attempt*. If a shard gets another leader or is split meanwhile, a new attempt begins.
-`OnePhaseCommit` and `Decide` are the *deciding calls*.
+One run through these steps is an *attempt*. If a shard changes its leader or splits meanwhile, the commit retries with
+a new attempt. `OnePhaseCommit` and `Decide` are the *deciding calls*.
 
-Each step is a callback that gets the answer to the step before it, so an ordinary commit needs no task. Only long work
-gets one: streaming writes that are too many for one command, sending files, and asking after a lost answer. An attempt
-goes on even if its statement is cancelled or its session ends.
+Each step is a callback that receives the previous step's response, so a typical commit needs no task. Only long work
+runs in a task: streaming writes that do not fit one command, sending files, and recovering the outcome after a lost
+response. An attempt continues even if its statement is cancelled or its session ends.
 
-Invariant: once the deciding call is sent, only its own answer or the anchor's next leader says what became of it. A new
-attempt begins only when the last one is known to have had no effect.
+Invariant: once the deciding call is sent, only its response or the anchor's next leader can determine the outcome. A
+new attempt starts only when the previous one is known to have had no effect.
 """
 
 from __future__ import annotations
@@ -70,10 +70,10 @@ def unknown_outcome() -> TransactionError:
 async def ask_until_answered[A: Answer](
     client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]
 ) -> A:
-    """Ask the leader of `key` what became of a commit, and keep asking while the shard has no leader.
+    """Ask the leader of `key` for the outcome of a commit, retrying for as long as the shard has no leader.
 
-    Each time that no leader is found, `warn` gets the error 40003, so that the client need not wait any longer.
-    Any other failure raises 40003.
+    Each time no leader is found, `warn` is called with error 40003, so that the client need not keep waiting. Any other
+    failure raises 40003.
     """
     while True:
         try:
@@ -86,9 +86,9 @@ async def ask_until_answered[A: Answer](
 
 
 def _for_client(error: DatabaseError) -> DatabaseError:
-    """Turn "no leader" (57P03) into 40001 for a commit that has certainly not happened.
+    """Convert "no leader" (57P03) into 40001 for a commit that has definitely not happened.
 
-    Programs repeat a transaction after 40001, but they would take 57P03 for a lost connection.
+    Applications retry a transaction after 40001, but would treat 57P03 as a lost connection.
     """
     if error.sqlstate != "57P03":
         return error
@@ -96,10 +96,10 @@ def _for_client(error: DatabaseError) -> DatabaseError:
 
 
 class CommitProcess:
-    """Takes one transaction from COMMIT to its outcome.
+    """Drives one transaction from COMMIT to its outcome.
 
-    `reply` is called at most once, with None for success or with the error for the client. The process may go on after
-    that: a client that was told 40003 has its answer, but the locks stay until the outcome is known.
+    `reply` is called at most once, with None on success or with the error for the client. The commit may continue after
+    that: a client that received 40003 has its response, but the locks are held until the outcome is known.
     """
 
     def __init__(
@@ -107,9 +107,9 @@ class CommitProcess:
     ) -> None:
         self._reply: Callable[[DatabaseError | None], None] | None = reply
         self._given_up = False
-        """Whether the client has left or has got an error. No new attempt may begin then.
+        """Whether the client has left or has received an error. No new attempt may start after that.
 
-        The client may have looked for its rows and found none, so they must not appear later.
+        The client may have checked for its rows and found none, so they must not appear later.
         """
         self._coordinator = coordinator
         self._transaction = transaction
@@ -119,24 +119,24 @@ class CommitProcess:
         self._has_record = False
         """Whether the anchor has a commit record, which this process has to remove later."""
         self._may_have_intents = False
-        """Whether an attempt has gone the way of `Prewrite`. Later attempts must then go that way too."""
+        """Whether an attempt has used the two-phase path with `Prewrite`. Later attempts must then use it too."""
         self._reserved = Timestamp(0)
-        """The future timestamp that was reserved for loaded files, whose rows are written with it; 0 without any."""
+        """The future timestamp reserved for bulk-loaded files, whose rows are written with it. 0 if there are none."""
         self._no_waiting_until = 0.0
-        """Until this time, the answer to a successful commit need not wait for `Finish`.
+        """Deadline before which a successful commit can respond to the client without waiting for `Finish`.
 
-        For that long all its leaders make even NOWAIT and SKIP LOCKED wait, so nobody can tell that locks are left.
+        Until then, its leaders make even NOWAIT and SKIP LOCKED wait, so no client can observe the remaining locks.
         """
         self._verdict: Verdict = ABORTED
         self._refusal: DatabaseError | None = None
         """The error for the client if the transaction is aborted."""
 
     def begin(self) -> None:
-        """Begin the first attempt. It runs under `tell`, so that an internal error leads to `break_off`."""
+        """Start the first attempt. It runs under `tell`, so that an internal error calls `break_off`."""
         tell(self._begin, None)
 
     def _begin(self, _nothing: object) -> None:
-        """Run the attempt at once, unless the writes or reads are so numerous that preparing it takes long."""
+        """Run the attempt immediately, or in a task if there are enough writes or reads to make preparing it slow."""
         reads, gate = self._transaction.reads, self._coordinator.write_gate
         if self._transaction.passes_gate and not gate.try_enter(self._transaction.id):
             self._refuse(gate.refusal("COMMIT"))
@@ -146,7 +146,7 @@ class CommitProcess:
             self._run_attempt(Attempt(self._coordinator.router, self._transaction, None))
 
     def abandon(self) -> None:
-        """Note that the client has stopped waiting. It gets no reply, and no further attempt begins."""
+        """Record that the client has stopped waiting. It gets no reply, and no further attempt starts."""
         if self._reply is not None:
             self._reply, self._given_up = None, True
 
@@ -158,7 +158,7 @@ class CommitProcess:
             reply(error)
 
     def _in_task(self, step: Coroutine[Any, Any, None]) -> None:
-        """Run a long step in a task. The step ends by taking the next one, or by raising the error for the client."""
+        """Run a long step in a task. The step must either start the next step or raise the error for the client."""
         self._coordinator.tasks.spawn(step).add_done_callback(self._task_ended)
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
@@ -173,9 +173,9 @@ class CommitProcess:
         return self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING)
 
     def break_off(self, _cause: object) -> None:
-        """Stop after a step has failed unexpectedly, and answer the client with 40003 unless the commit is known.
+        """Stop after an unexpected failure, and reply with 40003 unless the transaction is known to be committed.
 
-        This process forgets the transaction. The leaders notice that, and end it as its record says.
+        This process forgets the transaction. The leaders detect that, and finish it according to its commit record.
         """
         try:
             if self._holds_transaction():
@@ -191,17 +191,17 @@ class CommitProcess:
         return self._current
 
     def _needs_streaming(self) -> bool:
-        """Whether the writes have to become intents first, because some already are or one command cannot hold them."""
+        """Whether the writes must be streamed as intents, because some already were or they exceed one command."""
         values = self._transaction.writes.values
         if self._transaction.streamed is not None or len(values) > LARGE:
             return True
         return not fits_one_command(list(values.items()))
 
     def _is_dense(self) -> bool:
-        """Whether the writes go in one command although they are many, because they are small and lie in one shard.
+        """Whether a large number of writes can still be sent as one command, because they are small and in one shard.
 
-        Such are the index entries of some hundred rows. As intents, each would be written three times.
-        A split may still make intents of them.
+        The typical case is the index entries of a few hundred rows. As intents, each would be written three times. They
+        may still become intents if the shard splits.
         """
         transaction, router = self._transaction, self._coordinator.router
         values = transaction.writes.values
@@ -213,7 +213,7 @@ class CommitProcess:
         return are_small(list(values.items()))
 
     async def _prepare_attempt(self) -> None:
-        """Stream the writes if that is needed, divide the transaction by shard, and run the attempt. It takes long."""
+        """Stream the writes if necessary, partition the transaction by shard, and run the attempt. This can be slow."""
         if self._current is None and self._needs_streaming() and not self._is_dense():
             await preemptible(stream(self._coordinator, self._transaction, everything=True))
         while True:
@@ -222,11 +222,11 @@ class CommitProcess:
                 break
         for writes in attempt.parts.values():
             if len(writes) > LARGE:
-                writes.sort(key=itemgetter(0))  # the engine is quickest with keys that follow each other
+                writes.sort(key=itemgetter(0))  # the engine writes consecutive keys fastest
         self._run_attempt(attempt)
 
     def _run_attempt(self, attempt: Attempt) -> None:
-        """Commit with one call if one shard is all that is concerned, and begin with `Prewrite` otherwise."""
+        """Commit in one call if only one shard is involved. Otherwise start with `Prewrite`."""
         transaction, home, streamed = self._transaction, attempt.home, self._transaction.streamed
         if self._current is None:
             transaction.become(TxnState.PREWRITING)
@@ -243,7 +243,7 @@ class CommitProcess:
             self._prewrite()
 
     async def _announce_files(self, streamed: Streamed) -> None:
-        """Give the leaders the keys of the loaded rows and reserve a timestamp for their files, before `Prewrite`."""
+        """Before `Prewrite`, send the leaders the keys of the loaded rows, and reserve a timestamp for their files."""
         shards = {shard: self._attempt.lock_epochs[shard] for shard in self._attempt.parts}
         reserved = await preemptible(announce_loaded(self._coordinator, self._transaction, streamed, shards))
         if reserved is None:
@@ -255,7 +255,7 @@ class CommitProcess:
     def _prewrite(self) -> None:
         """Send `Prewrite` to every written shard. The leaders allocate the timestamp, unless the commit is large.
 
-        A large commit would gain no time by that, and it may have reserved a timestamp already.
+        A large commit would save no time that way, and may already have reserved a timestamp.
         """
         txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
         client = self._coordinator.client
@@ -269,10 +269,10 @@ class CommitProcess:
         call_all(calls, self._prewritten)
 
     def _prewritten(self, answers: list[Done | Prewritten | None] | DatabaseError) -> None:
-        """Take the answers to `Prewrite`, and find a timestamp that was allocated after all of them (rule R1).
+        """Handle the `Prewrite` responses, and choose a timestamp that was allocated after all prewrites (rule R1).
 
-        The largest of the leaders' timestamps is such a one. If a leader has allocated none, this process asks the
-        oracle. Here and in `_check`, the answer None means that the shard has another leader by now.
+        The largest of the leaders' timestamps qualifies. If any leader did not allocate one, this process asks the
+        oracle. Here and in `_check`, a response of None means that the shard's leader has changed.
         """
         if isinstance(answers, DatabaseError):
             self._refuse(answers)
@@ -291,9 +291,9 @@ class CommitProcess:
             self._check([])
 
     def _check(self, answers: list[Done | None] | DatabaseError) -> None:
-        """Send the next round of `Check` (rule R3), or go on to the decision if none is left.
+        """Send the next round of `Check` calls (rule R3), or proceed to the decision if none remain.
 
-        A shard gets one portion of the transaction's reads in each round. `answers` are those of the round before.
+        Each round sends a shard one batch of the transaction's reads. `answers` holds the previous round's responses.
         """
         txn, attempt, streamed = self._transaction.id, self._attempt, self._transaction.streamed
         if isinstance(answers, DatabaseError):
@@ -314,7 +314,7 @@ class CommitProcess:
             self._decide(self._decide_call())
 
     async def _send_files(self, streamed: Streamed) -> None:
-        """Write the loaded rows into files with the commit timestamp, send these to the leaders, and then decide."""
+        """Write the loaded rows to files with the commit timestamp, send the files to the leaders, and then decide."""
         attempt = self._attempt
         if await preemptible(stage(self._coordinator, self._transaction, streamed, attempt.timestamp, attempt.parts)):
             self._decide(self._decide_call())
@@ -328,9 +328,9 @@ class CommitProcess:
         return Decide(txn, attempt.lock_epochs[attempt.home], attempt.anchor, attempt.timestamp, attempt.reads, early)
 
     def _answers_early(self) -> bool:
-        """Whether the client is answered as soon as the leader has the decision, before a majority has it.
+        """Whether the client gets its response as soon as the leader has the decision, before a majority does.
 
-        That is asynchronous replication. It never applies to a transaction that has streamed or has touched the meta
+        This is asynchronous replication. It never applies to a transaction that has streamed writes or touched the meta
         shard, and it would gain nothing in a shard with a single replica.
         """
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
@@ -340,7 +340,10 @@ class CommitProcess:
         return not alone and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
 
     def _decide(self, call: OnePhaseCommit | Decide) -> None:
-        """Send the deciding call to the anchor's leader. A leader in this process may take it into its next turn."""
+        """Send the deciding call to the anchor's leader.
+
+        A local leader may add it directly to its next group commit.
+        """
         home = self._attempt.home
         try:
             self._coordinator.membership.check()  # rule R8, for a timestamp that this process has allocated
@@ -357,15 +360,15 @@ class CommitProcess:
             home.call(call, self._decided)
 
     async def _find_leader(self) -> None:
-        """Wait until the anchor's shard has a leader, and then begin a new attempt.
+        """Wait until the anchor's shard has a leader, and then retry with a new attempt.
 
-        No deciding call has been sent. So if no leader is found, the client gets 40001 rather than 40003.
+        No deciding call has been sent, so the client gets 40001 rather than 40003 if no leader is found.
         """
         await self._coordinator.client.ask_at(self._attempt.anchor, Describe())
         self._conclude(RETRY)
 
     def _decided(self, answer: Decided | DatabaseError) -> None:
-        """Take the answer to the deciding call. If that leaves the outcome in doubt, find the outcome out."""
+        """Handle the response to the deciding call. If the outcome is still in doubt, start to recover it."""
         unrecorded = None if self._local_decision is None else self._local_decision.unrecorded
         if isinstance(answer, Decided):
             assert answer.timestamp is not None, "a deciding call is answered with a verdict"
@@ -374,35 +377,35 @@ class CommitProcess:
                     del self._transaction.row_locks.shards[self._attempt.home]
                 self._has_record = unrecorded is None
                 self._conclude(verdict_of(answer.timestamp))
-            else:  # only the leader has the decision yet, which is enough for an early answer
+            else:  # only the leader has the decision so far, which is enough for asynchronous replication
                 self._transaction.timestamp = answer.timestamp
                 self._in_task(self._ask_for_record(None))
                 self._answer(None)
         elif answer.sqlstate in ("40001", "53100"):
-            self._refuse(answer)  # the leader refuses every copy of the call, so nothing is in doubt
+            self._refuse(answer)  # the leader also rejects any duplicate of the call, so the outcome is certain
         elif unrecorded is not None:
             self._in_task(self._look_for_version(unrecorded))
-        elif isinstance(answer, MovedError):  # the call's tenure is over, so the call cannot arrive any more
+        elif isinstance(answer, MovedError):  # the leader's tenure has ended, so the call can no longer take effect
             self._in_task(self._ask_for_record(None))
         else:
             self._in_task(self._ask_for_record(answer))
-            if answer.sqlstate == "57P03":  # no leader was found in time, and the client is not kept waiting
+            if answer.sqlstate == "57P03":  # no leader was found in time; do not keep the client waiting
                 self._answer(unknown_outcome())
 
     async def _ask_for_record(self, failure: DatabaseError | None) -> None:
-        """Ask the anchor's leader for the commit record, and begin a new attempt if there is none (rule R5).
+        """Ask the anchor's leader for the commit record, and retry with a new attempt if there is none (rule R5).
 
-        `failure` is the error of a deciding call that may still arrive. The question then makes the leader write
-        "aborted" unless there is a record, so that the late call cannot commit.
+        `failure` is the error of a deciding call that may still be in flight. In that case the leader writes an
+        "aborted" record unless a record exists, so that the delayed call cannot commit.
         """
         decided = await self._ask_anchor(Inquire(self._transaction.id, self._attempt.anchor, failure is not None))
         self._has_record, self._refusal = decided.timestamp is not None, failure
         self._conclude(RETRY if decided.timestamp is None else verdict_of(decided.timestamp))
 
     async def _look_for_version(self, timestamp: Timestamp) -> None:
-        """Find the outcome of a commit that was proposed without a record, by reading the anchor's row.
+        """Determine the outcome of a commit that was proposed without a record, by reading the anchor's row.
 
-        No other commit has the same timestamp. So this one happened exactly if the row has a version with it.
+        Commit timestamps are unique, so the commit happened if and only if the row has a version with this timestamp.
         """
         self._coordinator.snapshots.pin(timestamp)
         try:
@@ -414,7 +417,7 @@ class CommitProcess:
     async def _ask_anchor[A: Answer](self, call: Call[A]) -> A:
         return await ask_until_answered(self._coordinator.client, self._attempt.anchor, call, self._answer)
 
-    # ---- the end ---------------------------------------------------------------------------------
+    # ---- completion ------------------------------------------------------------------------------
 
     def _refuse(self, error: DatabaseError) -> None:
         """Abort the transaction with `error`. The caller knows that the attempt cannot commit any more."""
@@ -422,9 +425,9 @@ class CommitProcess:
         self._conclude(ABORTED)
 
     def _conclude(self, outcome: Verdict | Retry) -> None:
-        """End an attempt: begin the next one, or send `Finish` with the verdict to free the locks.
+        """End an attempt, either by retrying or by sending `Finish` with the verdict to release the locks.
 
-        The client's answer waits for `Finish` if its next NOWAIT or SKIP LOCKED could otherwise still meet the locks.
+        The reply waits for `Finish` if the client's next NOWAIT or SKIP LOCKED could otherwise still see the locks.
         """
         coordinator, transaction = self._coordinator, self._transaction
         if not isinstance(outcome, Retry):
@@ -445,9 +448,9 @@ class CommitProcess:
             finishing.awaited().then(self._finished)
 
     async def _finish_ahead(self) -> None:
-        """Finish a commit whose timestamp was reserved, and wait until the oracle has come to that timestamp.
+        """Finish a commit with a reserved timestamp, and wait until the oracle has reached that timestamp.
 
-        Otherwise a transaction that begins after the client's answer could get a snapshot below the commit.
+        Otherwise a transaction that begins after the client's reply could get a snapshot below the commit.
         """
         await self._coordinator.finish(self._transaction, self._verdict, ahead=True)
         await self._coordinator.oracle.reach(self._reserved)
@@ -457,7 +460,7 @@ class CommitProcess:
         """Store the outcome in the transaction, and answer the client."""
         transaction, committed = self._transaction, self._verdict is not ABORTED
         if transaction.timestamp and not committed:
-            _log.warning("a commit that was answered before a majority had it is lost")
+            _log.warning("lost a commit that was acknowledged before it was replicated to a majority")
         transaction.timestamp = timestamp_of(self._verdict)
         self._coordinator.oracle.hear(transaction.timestamp)
         transaction.become(TxnState.COMMITTED if committed else TxnState.ENDED)

@@ -1,9 +1,9 @@
-"""Commit keys: a transaction that names one takes effect once, however often its client repeats it.
+"""Implements commit keys (idempotency keys): a transaction with a key takes effect once, however often it is retried.
 
-A key has a record, an ordinary version in the store that the transaction writes with its rows. Whoever commits
-with the key first claims the record, which is a row lock on it: so of several attempts one at a time decides, an
-attempt whose commit is under way is waited for by its pending commit, and the lock outlives
-the shard's leader (rule R6). The record's version *is* the commit timestamp. Records are kept for a day.
+Each used key has a record, which is a normal row that the transaction writes together with its other rows. A
+transaction first claims the key by taking a row lock on that record. As a result, concurrent retries are decided one at
+a time, a retry waits for the pending commit of an earlier one, and the claim survives a change of leader (rule R6). The
+record's version is the commit timestamp. Records are retained for a day.
 
 Invariant: a transaction that writes a record has held the claim, and found no record, up to its commit timestamp.
 """
@@ -36,28 +36,28 @@ class KeyRecord(msgspec.Struct, frozen=True, array_like=True):
     """The record of a transaction that was committed with a key."""
 
     tables: tuple[int, ...]
-    """The tables that it wrote to, which tell it from another one."""
+    """The tables that the transaction wrote to. They distinguish it from a different transaction with the same key."""
 
 
 class Committed(NamedTuple):
-    """A record, and when its transaction was committed."""
+    """A record and the commit timestamp of its transaction."""
 
     timestamp: Timestamp
     record: KeyRecord
 
 
 async def claim(transaction: Transaction, key: bytes) -> Committed | None:
-    """Hold the key until the transaction ends; what was committed with it, if anything.
+    """Lock the key until the transaction ends. Return the earlier commit that used it, or None.
 
-    Waits for others who hold it. Raises 40P01 and 55P03 as row locks do, and 57P03 while nobody can tell how an
-    earlier commit ended.
+    Waits for other holders of the key. Raises 40P01 and 55P03 as row locks do, and 57P03 while the outcome of an
+    earlier commit cannot be determined.
     """
     timestamp, data = await transaction.claim(key)
     return None if data is None else Committed(Timestamp(timestamp), msgspec.msgpack.decode(data, type=KeyRecord))
 
 
 def remember(transaction: Transaction, key: bytes, record: KeyRecord) -> None:
-    """Let the transaction, which has claimed the key, commit with it."""
+    """Write the key's record as part of the transaction, which must have claimed the key."""
     transaction.put(key, msgspec.msgpack.encode(record))
 
 
@@ -68,11 +68,11 @@ class CommitKeyCollector:
         self._coordinator = coordinator
 
     def job(self) -> Job:
-        """The job that collects."""
+        """Return the background job that removes expired records."""
         return Job("commit keys", Lifetime.CONTROLLER, partial(self.collect, RETENTION_US), INTERVAL_SECONDS)
 
     async def collect(self, retention_us: int) -> int:
-        """Remove what is older than `retention_us`; how many records that were."""
+        """Remove the records that are older than `retention_us`, and return their number."""
         horizon = self._coordinator.oracle.ago(retention_us)
         total = 0
         for bucket in range(BUCKETS):
@@ -84,7 +84,10 @@ class CommitKeyCollector:
         return total
 
     async def _old(self, start: bytes, end: bytes, horizon: Timestamp) -> list[bytes]:
-        """The first keys that were written before the horizon. The versions of that time are long gone."""
+        """Return the first keys written before the horizon.
+
+        Reads raw versions, as a snapshot that old no longer exists.
+        """
         while start < end:
             shard, _, high = self._coordinator.router.part(start, end)
             found = await shard.ask(PairsIn(*mvcc.history_span(start, high), RECORDS_A_TRANSACTION))
@@ -96,7 +99,7 @@ class CommitKeyCollector:
         return []
 
     async def _remove(self, keys: list[bytes], horizon: Timestamp) -> int:
-        """Remove those that nobody holds, and that have not been written again since."""
+        """Remove the keys that are not locked and have not been written again since the horizon."""
         transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
         removed = 0
         try:

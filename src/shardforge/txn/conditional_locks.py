@@ -1,8 +1,11 @@
-"""Locks that depend on whether a key has a row: those of INSERT, of ON CONFLICT, and of changes by key.
+"""Takes locks that depend on whether a key has a row: for INSERT, ON CONFLICT, and changes by primary key.
 
-A statement that changes nothing must hold no lock and wait for nobody, or transactions deadlock that PostgreSQL lets
-pass. So a change by key does not lock a key without a row. A new row waits for one that is there only while somebody
-may be deleting that. ON CONFLICT locks the row that it meets as the statement says, and not at all for KEY SHARE.
+A statement that changes nothing must neither hold a lock nor wait for one, or transactions that succeed in PostgreSQL
+would deadlock here. So a change by key does not lock a key that has no row. An insert waits for an existing row only
+while another transaction may be deleting it. ON CONFLICT locks the conflicting row with the strength that the statement
+needs, and does not lock it at all if that is KEY SHARE.
+
+A `Wish` is a conditional lock request, with one strength for a key that has a row and another for one that has none.
 """
 
 from __future__ import annotations
@@ -27,19 +30,19 @@ _PASSING: Final = Wish(LockStrength.UPDATE, None)
 
 
 def proposal(existing: LockStrength, *, is_entry: bool = False) -> Wish:
-    """The wish that goes with `lock_proposed`. With `is_entry`, the row that the key names is locked as the key is."""
+    """Return the lock request for `lock_proposed`. With `is_entry`, it also locks the row that the entry points to."""
     if existing is LockStrength.KEY_SHARE:
         return _PASSING
     return Wish(LockStrength.UPDATE, existing, existing if is_entry else None)
 
 
 def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequence[bytes]) -> bool:
-    """Lock keys for new rows at once, if none has a row or a holder; else do nothing and return False.
+    """Lock keys for new rows without waiting. If any key has a row or a lock holder, lock none and return False.
 
-    It takes all or none: two statements that lock the same keys in the same order must not deadlock.
+    This is all-or-nothing, so that two statements that lock the same keys in the same order cannot deadlock.
     """
     locks, shard_of = transaction.locks, coordinator.router.shard_of
-    if locks.has_any(keys):  # what it has written is among them, unless the caller has found it by its spans
+    if locks.has_any(keys):  # this includes its own writes, except those under span locks, which the caller checks
         return False
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
@@ -52,7 +55,8 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
         places.append((shard.local, wanted))
-    # Only now: the lock epoch of a leader without a lease would cost the locks that its successor grants (rule R4).
+    # Record the lock epochs only after the checks above. The epoch of a leader without a lease would invalidate the
+    # locks that its successor grants (rule R4).
     if not all(transaction.row_locks.try_enter(transaction, shard) for shard in shards):
         return False
     for leader, wanted in places:
@@ -62,9 +66,9 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
 
 
 async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked:
-    """Lock a key for writing if it is free, or the row there as `existing` says.
+    """Lock a key for writing if it has no row. Otherwise lock its row with the strength `existing`.
 
-    Raises: as `Transaction.lock`.
+    Raises: the same errors as `Transaction.lock`.
     """
     known = _try_meet(transaction, key, existing)
     if known is not None and known.value is not None:
@@ -78,7 +82,7 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
             return locked
     while not locked.granted:
         locked = await lock_in_turn(transaction, key, existing, WaitPolicy.BLOCK)
-        if locked.value is None:  # two that both keep the weaker lock while they ask for the stronger would deadlock
+        if locked.value is None:  # two transactions that both upgraded while holding the weaker lock would deadlock
             set_back(transaction, key, before)
             locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE)
     if locked.value is None or key in transaction.writes.values:
@@ -92,7 +96,7 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
 
 
 def _try_meet(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked | None:
-    """Return the row under a proposed key if that takes no call, and no stronger lock than `existing`."""
+    """Return the row under a proposed key, if that needs no call and no lock stronger than `existing`."""
     locks = transaction.row_locks
     if key in transaction.writes.values:
         is_held = holds(transaction, key, LockStrength.NO_KEY_UPDATE)

@@ -1,6 +1,7 @@
-"""The coordinator of a process's transactions: it begins, commits and ends them, over all shards.
+"""Begins, commits and ends the transactions of one process, across all shards.
 
-It holds no rule of its own: `transaction` reads and locks, and `commit` decides. The names that SQL needs are all here.
+This is the package's entry point, and it exports the names that the SQL layer needs. The protocol rules are implemented
+elsewhere: reads and locks in `transaction`, and the commit protocol in `commit`.
 """
 
 from __future__ import annotations
@@ -62,11 +63,11 @@ __all__ = [
 ]
 
 _DEFINITIONS = meta_key("catalog")[:-2]
-"""The prefix of the keys of definitions, and of their names."""
+"""The key prefix of catalog definitions and their names."""
 
 
 class Coordinator:
-    """The transactions of one process."""
+    """Creates and tracks the transactions of one process."""
 
     def __init__(
         self,
@@ -80,9 +81,10 @@ class Coordinator:
         asynchronous: bool = False,
         memory: WriteMemory | None = None,
     ) -> None:
-        """`asynchronous`: commits are answered when the leader has them, before a majority does.
+        """Create the coordinator.
 
-        `memory`: of uncommitted writes; None where nothing is written.
+        With `asynchronous`, a commit is acknowledged once the leader has it, before a majority does. `memory` accounts
+        for uncommitted writes, and is None if this coordinator never writes.
         """
         self.client = client
         self.router = client.router
@@ -90,28 +92,28 @@ class Coordinator:
         self.copies = copies
         self._membership = membership
         self.stale: Replicas | None = None
-        """What its transactions read in place of the leaders, if it has no membership."""
+        """The local replicas that serve reads instead of the leaders, if this coordinator has no membership."""
         self.snapshots = snapshots
         self.waits = waits
         self.asynchronous = asynchronous
         self.memory = memory or WriteMemory(0)
         self.frozen: Mapping[ShardId, ReadOnly] = {}
-        """Shards that are only read, because their files are damaged and nobody else has them."""
+        """Shards that are read-only because their files are corrupt and no other node has a replica."""
         self.watches: Watches | None = None
         """None for stale reads."""
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
-        """The transactions that some leader knows of, until their outcome is known."""
+        """The transactions that at least one leader knows of, until their outcome is known."""
         self.lone: dict[TxnId, NodeId] = {}
-        """The lone changes that have no answer yet, each with its leader's node. Their receipts have to stay."""
+        """The leader's node for each lone change that awaits its response. Leaders must retain their receipts."""
         self.write_gate = WriteGate()
         self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS
-        self._counter: int = oracle.last  # a meta shard that was salvaged may give an incarnation again
+        self._counter: int = oracle.last  # a salvaged meta shard may reuse an incarnation number
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
-        """A new transaction. Costs nothing until it reads, locks or writes."""
+        """Begin a transaction. It costs nothing until it reads, locks or writes."""
         self.active += 1
         txn = self.next_id()
         if self.stale is not None:
@@ -119,12 +121,15 @@ class Coordinator:
         return Transaction(self, txn, isolation, read_only=read_only)
 
     def next_id(self) -> TxnId:
-        """The id of a transaction that begins now."""
+        """Allocate the id for a new transaction."""
         self._counter = (self._counter + 1) & ((1 << COUNTER_BITS) - 1)
         return TxnId(self._incarnation_bits | self._counter)
 
     def lone_shard(self, key: bytes) -> Shard | None:
-        """The shard for a `LoneChange`. None: the ordinary way is better, as it can wait, explain, or answer early."""
+        """Return the shard to send a `LoneChange` to, or None to use the general path.
+
+        Only the general path can wait for a leader, report a specific error, or use asynchronous replication.
+        """
         if self.asynchronous or self.frozen or self.oracle.full or not self.holds_lease():
             return None
         shard = self.router.shard_of(key)
@@ -133,37 +138,37 @@ class Coordinator:
 
     @property
     def cluster_version(self) -> ClusterVersion:
-        """The version whose forms this process may store."""
+        """The cluster version, which determines the formats that this process may store."""
         return self.client.host.gate.version
 
     @property
     def membership(self) -> Membership:
-        """The place of this process on the roster, without which nothing is committed or read strongly."""
+        """This process's membership in the roster, which commits and strong reads require."""
         assert self._membership is not None, "stale reads need none"
         return self._membership
 
     @property
     def is_alone(self) -> bool:
-        """Whether its transactions call no other process."""
+        """Whether transactions run without calling any other process."""
         return self.stale is not None or len(self.oracle.members) <= 1
 
     def begin_past(self, timestamp: Timestamp) -> Transaction:
-        """A read-only transaction that sees what was committed at or before `timestamp`.
+        """Begin a read-only transaction that sees everything committed at or before `timestamp`.
 
-        Its first read raises 22023 for a time that has not come yet, and 72000 for one that is not kept any more.
+        Its first read raises 22023 if the timestamp is in the future, and 72000 if its versions are no longer retained.
         """
         transaction = self.begin(Isolation.REPEATABLE_READ, read_only=True)
         transaction.as_of, transaction.names_past = timestamp, True
         return transaction
 
     def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
-        """`begin_past` for a time. `moment` finds its timestamp, given the timeline up to a fresh one."""
+        """Like `begin_past`, for a wall-clock time. `moment` converts it, given the timeline and a fresh timestamp."""
         transaction = self.begin_past(INFINITY)
         transaction.find_as_of = moment
         return transaction
 
     async def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:
-        """`timestamp`, if reading there is possible; `now` is a timestamp that was just given."""
+        """Validate that `timestamp` can be read, and return it. `now` must be a freshly allocated timestamp."""
         if timestamp > now:
             raise QueryError("cannot read as of a time in the future", "22023")
         described = await self.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Describe())
@@ -171,19 +176,19 @@ class Coordinator:
             raise too_old()
         return timestamp
 
-    # ---- what may be written ---------------------------------------------------------------------
+    # ---- write checks ----------------------------------------------------------------------------
 
     def check_room(self) -> None:
-        """Raise StorageError 53100 when disks are so full that only deletes go on."""
+        """Raise StorageError 53100 if a disk is so full that only deletes are allowed."""
         if self.oracle.full:
             raise disk_full(self.oracle.full)
 
     def check_thawed(self, key: bytes) -> None:
-        """Raise StorageError when the key's shard is only read, or the catalog has lost definitions."""
+        """Raise StorageError if the key's shard is read-only, or if the catalog has lost definitions."""
         if META_SHARD in self.frozen:
             if key < META_START or key.startswith(_DEFINITIONS):
                 raise StorageError(
-                    "cannot write: the catalog has lost definitions, and no other node has it",
+                    "cannot write: the catalog has lost definitions, and no other node has a replica",
                     "25006",
                     hint="Save what is left with: shardforge salvage",
                 )
@@ -191,7 +196,7 @@ class Coordinator:
         shard = self.router.shard_of(key).id
         if shard in self.frozen:
             raise StorageError(
-                f"cannot write to shard {shard}: its files are damaged, and no other node has it",
+                f"cannot write to shard {shard}: its files are corrupt, and no other node has a replica",
                 "25006",
                 hint="Save what is left with: shardforge salvage",
             )
@@ -199,18 +204,18 @@ class Coordinator:
     # ---- reads without a timestamp ---------------------------------------------------------------
 
     def holds_lease(self) -> bool:
-        """Whether nobody can have declared this process dead, so that it knows every definition in force."""
+        """Whether this process holds its lease. If so, it cannot have been declared dead and has missed no DDL."""
         return self._membership is not None and self._membership.held()
 
     def try_newest(self, key: bytes) -> Entry | None:
-        """The newest committed version, if that is known without waiting."""
+        """Return the newest committed version, or None if that would require waiting."""
         if self.stale is not None:
             return self.stale.try_version(key, self.stale.closed)
         leader = self.router.shard_of(key).local
         return leader.try_newest(key) if leader is not None and self.holds_lease() else None
 
     def try_newest_in_copy(self, key: bytes) -> Entry | None:
-        """As `try_newest`, from a leader in another process of this machine. Two such reads are no snapshot."""
+        """Like `try_newest`, for a leader in another process on this machine. Two such reads do not form a snapshot."""
         copy = self.router.shard_of(key).copy
         found = None if copy is None or self.stale is not None else copy.try_newest(key)
         if found is None or not self.holds_lease():
@@ -219,18 +224,21 @@ class Coordinator:
         return found
 
     def try_snapshot(self) -> Timestamp:
-        """A snapshot that takes no message, or 0. It comes without the roster, so it needs the lease (rule R8)."""
+        """Return a snapshot if that needs no message, or else 0.
+
+        It has no roster, so the lease is required (rule R8).
+        """
         snapshot = self.copies.try_snapshot()
         return snapshot if self.holds_lease() else Timestamp(0)
 
     async def statement_snapshot(self) -> Timestamp:
-        """A snapshot for a statement: no acknowledged commit is later. Other statements may have the same one."""
+        """Return a statement snapshot that includes every acknowledged commit. Statements may share one."""
         snapshot = self.try_snapshot()
         if snapshot:
             return snapshot
         if self.holds_lease():
             floor = self.oracle.last
-            self.snapshots.pin(floor)  # the answer is at least this, and its versions must stay while it is under way
+            self.snapshots.pin(floor)  # the result is at least `floor`; retain its versions while the call is in flight
             try:
                 snapshot = (await self.copies.ask_for_snapshot().wait()).timestamp
             finally:
@@ -240,11 +248,11 @@ class Coordinator:
         return await self.oracle.next()
 
     def newest_timestamp(self) -> Timestamp:
-        """A timestamp above all versions and pending commits' floors in the shards led here, at this moment; or 0."""
+        """Return a timestamp above all versions and pending commits' lower bounds in local shards now, or 0."""
         return Timestamp(self.oracle.last + 1 if self.holds_lease() else 0)
 
     async def newest(self, key: bytes) -> Entry:
-        """The newest committed version: a strong read of one key, which needs no timestamp (rule R2)."""
+        """Return the newest committed version. This is a strong read of one key, and needs no timestamp (rule R2)."""
         if self.stale is not None:
             return await self.stale.version(key, self.stale.closed)
         found = self.try_newest(key)
@@ -257,14 +265,15 @@ class Coordinator:
         return newest
 
     async def read_latest(self, key: bytes) -> bytes | None:
-        """The value of `newest`."""
+        """Return the value of the newest committed version."""
         return (await self.newest(key))[1]
 
     async def clear(self, groups: Sequence[Sequence[tuple[bytes, bytes]]], horizon: Timestamp) -> None:
-        """Remove the keys of spans that nobody reads or writes any more. Stale reads below `horizon` are refused.
+        """Delete all keys in spans that are no longer read or written. Stale reads below `horizon` are then rejected.
 
-        Each group of spans is one command for a shard, and all commands are sent at once.
-        Raises: ConsensusError 57P03 when a shard is lost on the way; what was removed stays so.
+        Each group of spans becomes one command per shard, and all commands are sent in parallel.
+
+        Raises: ConsensusError 57P03 if a shard becomes unavailable. Deletions that were already made are not undone.
         """
         while groups:
             parts: dict[tuple[Shard, int], list[tuple[bytes, bytes]]] = {}
@@ -275,10 +284,13 @@ class Coordinator:
             answers = await ask_all([(part[0], Order(Clear(some, horizon))) for part, some in parts.items()])
             groups = [some for some, done in zip(parts.values(), answers, strict=True) if done is None]
 
-    # ---- the end of a transaction ----------------------------------------------------------------
+    # ---- ending a transaction --------------------------------------------------------------------
 
     def commit(self, transaction: Transaction, reply: Callable[[DatabaseError | None], None]) -> CommitProcess:
-        """Commit what a transaction has written. `reply` gets the error for its client or None, maybe at once."""
+        """Commit a transaction's writes.
+
+        `reply` is called with the client's error or None, possibly before this returns.
+        """
         if transaction.is_counted:
             transaction.record_number()
         transaction.become(TxnState.COMMITTING)
@@ -287,7 +299,7 @@ class Coordinator:
         return process
 
     async def await_commit(self, transaction: Transaction) -> None:
-        """`commit`, which raises the error. A cancellation does not stop the attempt that is under way."""
+        """Await `commit` and raise its error. Cancellation does not stop the attempt in progress."""
         answer: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
         process = self.commit(transaction, partial(settle, answer))
         try:
@@ -299,7 +311,7 @@ class Coordinator:
             raise error
 
     def forget(self, transaction: Transaction) -> None:
-        """Let go of what this process holds for a transaction. No reclaim hears of it from now on."""
+        """Release this process's state for a transaction. Lock reclaims no longer report its locks."""
         transaction.become(TxnState.ENDED if transaction.is_open else TxnState.FINISHING)
         self.active -= 1
         self.live.pop(transaction.id, None)
@@ -316,7 +328,7 @@ class Coordinator:
     async def finish(
         self, transaction: Transaction, verdict: Verdict = ABORTED, *, ahead: bool = False, checked: bool = False
     ) -> None:
-        """`begin_finish`, until the locks are free."""
+        """Call `begin_finish`, and wait until the locks are released."""
         finishing = self.begin_finish(transaction, verdict, ahead=ahead, checked=checked)
         if finishing is not None:
             await finishing.awaited().wait()
@@ -324,9 +336,9 @@ class Coordinator:
     def begin_finish(
         self, transaction: Transaction, verdict: Verdict, *, ahead: bool = False, checked: bool = False
     ) -> Finishing | None:
-        """End a transaction in all its shards. None: that took no call.
+        """End a transaction in all its shards. Return None if that needed no calls.
 
-        `checked`: it wrote nothing, and gets 40001 unless its locks have stood until now (rule R3).
+        `checked` is for a transaction that wrote nothing. It gets 40001 if it has lost any of its locks (rule R3).
         """
         txn, locks = transaction.id, transaction.row_locks
         self.forget(transaction)
@@ -344,10 +356,10 @@ class Coordinator:
 
 
 class Finishing(Later[Done]):
-    """The calls that end a transaction. A leader that they miss finds out by itself (`shard.leader.orphans`)."""
+    """The `Finish` calls that end a transaction. A leader that misses one cleans up in `shard.leader.orphans`."""
 
     def __init__(self, router: Router[Shard], call: Finish, left: dict[Shard, Timestamp], *, patient: bool) -> None:
-        """`left`: the shards, with the lock epochs to check. Only such a check can fail the transaction."""
+        """`left` maps the shards to the lock epochs to validate. Only such a validation can fail the transaction."""
         super().__init__()
         self._router = router
         self._call = call
@@ -356,13 +368,16 @@ class Finishing(Later[Done]):
         self._timer: asyncio.TimerHandle | None = None
 
     def awaited(self) -> Later[Done]:
-        """The outcome for a client, which waits only a moment for a few locks. The calls go on."""
+        """Return the outcome for a client to await.
+
+        Unless `patient`, the wait times out quickly and the calls continue.
+        """
         if not self._patient:
             self._timer = asyncio.get_running_loop().call_later(FREED_SECONDS, self.settle, DONE)
         return self
 
     def send(self) -> None:
-        """Call the leaders that have not answered."""
+        """Call the leaders that have not responded yet."""
         call_all([(shard, replace(self._call, lock_epoch=epoch)) for shard, epoch in self._left.items()], self._heard)
 
     def _heard(self, answers: list[Done | None] | DatabaseError) -> None:

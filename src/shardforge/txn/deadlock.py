@@ -1,11 +1,13 @@
-"""The search for deadlocks that span processes, or that the short search of `shard.locks.waits` does not reach.
+"""Detects deadlocks that span processes, or that the bounded local search in `shard.locks.waits` does not reach.
 
-A process searches from all waits that have lasted there for `SEARCH_SECONDS`, so a thousand waiters cost the messages
-of one. It asks each blocker's own process where that one waits, and then the process there. Its answers are from
-different moments, so a cycle counts only if a second look finds the same numbered waits.
+A process searches from all local waits that have lasted `SEARCH_SECONDS` in one pass, so a thousand waiters cost no
+more messages than one. It asks each blocker's home process where that blocker is waiting, and then asks the process
+where it waits. The responses describe different points in time, so a cycle counts only if a second query finds the same
+numbered waits.
 
-The waiters for the same holders have one edge each, to a group, and only the group has edges to those holders. So a
-search costs by the sum of waiters and holders, not by their product. A group has a negative id, like a session.
+Waiters that are blocked by the same holders each have one edge to a *group* vertex, and only the group has edges to the
+holders. The cost of a search is therefore proportional to the sum of waiters and holders, not to their product. Like a
+session, a group has a negative id.
 """
 
 from __future__ import annotations
@@ -28,14 +30,14 @@ from shardforge.txn.membership import Membership
 
 SEARCH_SECONDS: Final = 0.05
 ROUNDS_TO_REPEAT: Final = 20
-"""After this many rounds old waits are searched again, since a process may not have answered."""
+"""Interval, in rounds, at which old waits are searched again, in case a process did not respond."""
 _WAITERS_PER_SLICE: Final = 64
 
 log = logging.getLogger("shardforge.txn")
 
 
 class Found(NamedTuple):
-    """The waits that one process reaches from some waiters, and whom to ask next about which waiter."""
+    """One process's part of the wait-for graph, and the (incarnation, waiter) pairs to query next."""
 
     edges: list[Edge]
     onward: list[tuple[int, TxnId]]
@@ -46,7 +48,7 @@ RESOLVE: Final = Method("deadlock.resolve", tuple[Edge, list[TxnId]], NOTHING, s
 
 
 class DeadlockSearch:
-    """One process's searches, and its answers to those of others."""
+    """Runs this process's deadlock searches, and answers the queries of other processes."""
 
     def __init__(self, coordinator: Coordinator, membership: Membership) -> None:
         self._live = coordinator.live
@@ -58,7 +60,7 @@ class DeadlockSearch:
         membership.calls.answer(RESOLVE, self._on_resolve)
 
     def job(self) -> Job:
-        """The job that searches while anybody waits here."""
+        """Return the background job that searches while there are waiters in this process."""
         return Job("deadlock search", Lifetime.INCARNATION, self._round, self._wait, backoff=(SEARCH_SECONDS, 1.0))
 
     async def _wait(self) -> None:
@@ -73,13 +75,13 @@ class DeadlockSearch:
         waits.unsearched.clear()
         await unpatched.sleep(SEARCH_SECONDS)
         if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
-            # A cycle that the second look did not confirm may have hidden another.
+            # A cycle that the second query did not confirm may have hidden another one.
             waits.unsearched.update({number: wait for number, wait in due.items() if number in waits.numbered})
 
     async def search(self, waiters: list[TxnId]) -> bool:
-        """Break the deadlocks across processes that keep transactions waiting, and return whether a cycle has ended.
+        """Break the cross-process deadlocks that block `waiters`, and return whether any cycle has ended.
 
-        Each of them waits in this process, or belongs to it.
+        Each waiter must either be waiting in this process or belong to it.
         """
         return len(self._membership.roster) > 1 and await self._search(waiters)
 
@@ -100,12 +102,12 @@ class DeadlockSearch:
                     places[id(victim)], RESOLVE, (victim, [edge.waiter for edge in cycle])
                 )
             except DatabaseError as error:
-                log.debug("a deadlock is left to the next search: %s", error)
+                log.debug("could not resolve a deadlock, so the next search will retry: %s", error)
                 return False
         return bool(cycles)
 
     async def _explore(self, waiters: list[TxnId]) -> list[tuple[int, Edge]]:
-        """All waits that can be reached, each with its process."""
+        """Return all wait-for edges that are reachable from `waiters`, each with the incarnation of its process."""
         edges: dict[tuple[int, TxnId, int], tuple[int, Edge]] = {}
         questions = [(self._membership.incarnation, waiter) for waiter in waiters]
         asked: set[tuple[int, TxnId]] = set()
@@ -118,7 +120,7 @@ class DeadlockSearch:
         return list(edges.values())
 
     async def _confirmed(self, cycles: list[list[Edge]], places: dict[int, int]) -> list[list[Edge]]:
-        """Look at the cycles again, and return those whose edges are all still there."""
+        """Query the cycles' edges again, and return the cycles whose edges all still exist."""
         answers = await self._ask(dict.fromkeys((places[id(edge)], edge.waiter) for cycle in cycles for edge in cycle))
         now = {
             (incarnation, edge.waiter, edge.number, edge.overtakes): set(edge.blockers)
@@ -167,7 +169,7 @@ class DeadlockSearch:
         return found
 
     def _edges(self, wait: Wait, groups: set[TxnId]) -> list[Edge]:
-        """The edge of a wait, and that of its group unless `groups` has it already."""
+        """Return the edge of a wait, and its group's edge unless that group is already in `groups`."""
         if not (number := wait.group()):
             return [wait.edge()]
         group = TxnId(-(self._membership.incarnation << COUNTER_BITS | number % (1 << COUNTER_BITS)))
@@ -178,7 +180,7 @@ class DeadlockSearch:
         return edges
 
     def places_of(self, txn: TxnId) -> list[int]:
-        """The processes in which a transaction or lone change of this process may wait for a lock."""
+        """Return the processes in which a transaction or lone change of this process may be waiting for a lock."""
         if txn in self._waits.away:
             return list(self._membership.roster)
         if txn in self._lone:

@@ -1,7 +1,8 @@
-"""Locks a row that is reached through a unique entry, as ON CONFLICT and foreign keys do (rule R11).
+"""Locks a row that was found through a unique index entry, as ON CONFLICT and foreign keys do (rule R11).
 
-Whoever removes an entry holds its row first. So a transaction that comes the other way keeps the entry only if it gets
-the row at once. Otherwise it gives the entry back, waits for the row, and looks at the entry again.
+A transaction that removes an entry locks its row first. A transaction that locks in the opposite order therefore keeps
+the entry only if it gets the row without waiting. Otherwise it releases the entry, waits for the row, and rereads the
+entry.
 """
 
 from __future__ import annotations
@@ -24,17 +25,18 @@ if TYPE_CHECKING:
 async def follow_entry(
     transaction: Transaction, entry: bytes, before: HeldLock | None, row: bytes, strength: LockStrength
 ) -> bool:
-    """Lock the row that an entry names. The caller has just locked the entry, and had the lock `before` until then.
+    """Lock the row that an entry points to. The caller has just locked the entry, and `before` is its previous lock.
 
-    False means that the entry has changed during the wait. Neither lock is kept then, and the caller begins again.
+    Return False if the entry changed during the wait. Neither lock is kept in that case, and the caller retries.
     """
     if holds(transaction, row, strength):
         return True
-    if row in transaction.writes.values and row not in transaction.locks:  # it has a new row number, or a span holds it
+    # It has a new row number, or a span lock covers it.
+    if row in transaction.writes.values and row not in transaction.locks:
         return True
     locked = try_lock_row(transaction, row, strength, WaitPolicy.BLOCK)
     if locked is None:
-        is_own = entry in await transaction.changed_among([entry])  # the lock of a written key has to stay
+        is_own = entry in await transaction.changed_among([entry])  # a written key must stay locked
         locked = await lock_in_turn(transaction, row, strength, WaitPolicy.BLOCK, may_wait=is_own)
     if locked.granted:
         if locked.value is None:  # the lock on the entry was lost
@@ -44,7 +46,7 @@ async def follow_entry(
     row_before = transaction.locks.get(row)
     locked = await lock_in_turn(transaction, row, strength, WaitPolicy.FOUND)
     if locked.granted and await _newest(transaction, entry) == row:
-        return True  # the lock on the row keeps the entry as it is
+        return True  # the row lock prevents the entry from changing
     set_back(transaction, row, row_before)
     return False
 
@@ -59,7 +61,7 @@ async def _newest(transaction: Transaction, key: bytes) -> bytes | None:
 
 
 def remote_wish(transaction: Transaction, key: bytes, wish: Wish) -> tuple[bytes, Wish] | None:
-    """What to ask another process for ahead of a key's turn: the key, or the row that a local entry names."""
+    """Return the remote lock to request ahead: on the key, or on the row that a local entry points to."""
     if is_worth_locking_ahead(transaction, key, wish):
         return key, wish
     named: LockStrength | None = wish.named

@@ -1,11 +1,13 @@
-"""Lock escalation: the row locks of a very large transaction become locks on spans, and their keys are forgotten.
+"""Escalates the row locks of a very large transaction to span locks, so that their keys need not be kept in memory.
 
-    the spans grow here -> LockSpans to each leader -> the row locks are given back
+    extend the spans locally -> send LockSpans to each leader -> release the row locks
 
-Spans hold a streamed key by its intent, so they keep nobody from the keys between. Rows that are locked and not written
-have no such sign. Their spans hold all rows between them too, so they are made only where such locks are many.
-ROLLBACK TO frees the keys whose intents it removes, but no other key of a span.
-Invariant: a row lock is given back only when a span holds its row, both at the leader and in the answers to reclaims.
+A span lock covers a streamed key only through its intent, so it does not block the keys in between. Rows that are
+locked but not written have no such marker. Their span locks also cover all rows in between, so they are escalated only
+if there are many of them. ROLLBACK TO unlocks the keys whose intents it removes, but no other key in a span.
+
+Invariant: a row lock is released only once a span lock covers its row, both at the leader and in this process's
+responses to lock reclaims.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 
 
 async def escalate(transaction: Transaction, locks_max: int) -> None:
-    """Forget as many keys as possible. It yields. Raises 57P03 and 40001."""
+    """Replace as many row locks as possible with span locks. Yields to the event loop. Raises 57P03 and 40001."""
     takes_long()
     locks, streamed, reads = transaction.row_locks, transaction.streamed, transaction.reads
     chosen = _chosen(transaction, locks_max)
@@ -51,7 +53,7 @@ async def escalate(transaction: Transaction, locks_max: int) -> None:
 
 
 def _chosen(transaction: Transaction, locks_max: int) -> dict[SpanKind, list[bytes]]:
-    """The locked keys that each kind of span is to hold. None can hold a key that has neither a row nor an intent."""
+    """Group the locked keys by the kind of span to cover them. No span can cover a key without a row or an intent."""
     streamed, unstreamed = transaction.streamed, transaction.writes.values
     earlier = () if transaction.savepoints is None else transaction.savepoints.locked_earlier
     found: dict[SpanKind, list[bytes]] = {}
@@ -70,7 +72,7 @@ def _chosen(transaction: Transaction, locks_max: int) -> dict[SpanKind, list[byt
 async def _tell_leaders(transaction: Transaction) -> None:
     locks, streamed = transaction.row_locks, transaction.streamed
     written = KeySpans() if streamed is None else streamed.spans
-    locks.abandoned = True  # the statement may be cancelled amid this
+    locks.abandoned = True  # the statement may be cancelled during these calls
     await locks.returned()
     while True:
         step, spans = locks.next_step(), {shard: shard.descriptor.span for shard in locks.present()}

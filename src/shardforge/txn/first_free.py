@@ -1,7 +1,8 @@
-"""SKIP LOCKED in one call: the leader gets several candidates, and locks the first ones that are free.
+"""Implements SKIP LOCKED in one call: the leader receives several candidate rows and locks the first free ones.
 
-At READ COMMITTED it also skips a row that has a version after the snapshot. Another transaction held that row during
-the statement, so a try at that moment would have skipped it too. The statement then need not begin again.
+At READ COMMITTED the leader also skips a row that has a version newer than the snapshot. Another transaction held that
+row during the statement, so trying to lock it at that time would have skipped it too. This saves restarting the
+statement.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def may_lock_first(transaction: Transaction) -> bool:
-    """Whether `lock_first` suits the transaction at present."""
+    """Whether the transaction can currently use `lock_first`."""
     locks = transaction.row_locks
     if transaction.isolation is not Isolation.READ_COMMITTED or not transaction.snapshot:
         return False
@@ -28,7 +29,7 @@ def may_lock_first(transaction: Transaction) -> bool:
 
 
 def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> list[bytes]:
-    """The first keys, as far as they differ, lie in one shard, and are new to the transaction."""
+    """Return the longest prefix of `keys` that are distinct, in one shard, and neither locked nor written yet."""
     router = transaction.coordinator.router
     found: dict[bytes, None] = {}
     first = keys[0]
@@ -43,9 +44,9 @@ def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> 
 
 
 async def lock_first(transaction: Transaction, keys: list[bytes], strength: LockStrength, count: int) -> list[bool]:
-    """Lock the first `count` free rows among candidates. Return for each of the first keys whether it is locked.
+    """Lock the first `count` free rows among the candidates. Return whether each key in a prefix of `keys` was locked.
 
-    The result ends with the last of those rows, or before a row that needs `Transaction.lock`. Raises 57P03 and 40001.
+    The result ends at the last locked row, or before a row that needs `Transaction.lock`. Raises 57P03 and 40001.
     """
     locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(keys[0])
     locks.enter(transaction, shard)
@@ -58,7 +59,7 @@ async def lock_first(transaction: Transaction, keys: list[bytes], strength: Lock
     except BaseException:
         locks.withdraw(transaction, shard, keys)
         raise
-    if shard.retired:  # the next leader has not heard of these locks (rule R6)
+    if shard.retired:  # the next leader does not know of these locks (rule R6)
         return []
     for place, newest in enumerate(granted.rows):
         if newest is not None:

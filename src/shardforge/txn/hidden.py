@@ -1,6 +1,7 @@
-"""The writes of its own transaction that a statement or a cursor must not see, because it began before them.
+"""Hides a transaction's own writes from a statement or cursor that started before they were made.
 
-For each such key it keeps what the statement sees instead. That goes to a temporary file when the writes are streamed.
+For each such key, it stores the earlier state that the statement sees instead. These states spill to a temporary file
+when the writes are streamed.
 """
 
 from __future__ import annotations
@@ -15,20 +16,26 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.storage.spill_table import SpillTable
 
 type Before = tuple[bool | None, bytes | None]
-"""Whether a key had been written, and what. None: not in memory, but it may have been an intent."""
+"""Whether a key had been written, and its value.
+
+A flag of None means it was not buffered but may have been an intent.
+"""
 
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[bool | None, bytes | None])
 
 
 @final
 class HiddenWrites:
-    """The keys that were written since one moment, each with its state at that moment."""
+    """The keys written since a statement or cursor started, each with the state that it had at that start."""
 
     __slots__ = ("_spilled", "recent")
 
     def __init__(self) -> None:
         self.recent: KeyTable[Before] = KeyTable()
-        """A key here may be in the file too, whose older state counts. So a write need not look into the file."""
+        """A key here may also be in the spill file, whose older state takes precedence.
+
+        So writes never read the file.
+        """
         self._spilled: SpillTable | None = None
 
     def __bool__(self) -> bool:
@@ -38,7 +45,7 @@ class HiddenWrites:
         return key in self.recent or (self._spilled is not None and self._spilled.get(key) is not None)
 
     def get(self, key: bytes) -> Before | None:
-        """The key's state at that moment; None if it was not written since."""
+        """Return the key's original state, or None if it has not been written since."""
         data = None if self._spilled is None else self._spilled.get(key)
         if data is None:
             return self.recent.get(key)
@@ -46,12 +53,12 @@ class HiddenWrites:
         return before
 
     def note(self, key: bytes, before: Before) -> None:
-        """The key is about to be written."""
+        """Record the state of a key that is about to be written, unless one is already recorded."""
         if key not in self.recent:
             self.recent[key] = before
 
     def spill(self, keys: Sequence[bytes], space: SpillSpace) -> None:
-        """Move a few of the recent keys to the file. Raises 53100, 53400, 58030."""
+        """Move the given keys from `recent` to the spill file. Raises 53100, 53400 and 58030."""
         if self._spilled is None:
             self._spilled = SpillTable(space)
         self._spilled.add([(key, msgspec.msgpack.encode(self.recent[key])) for key in keys])

@@ -1,4 +1,8 @@
-"""Opens the replicas of a node as its configuration says: in its data directory, or in memory."""
+"""Opens a node's replicas according to its configuration, either in its data directory or in memory.
+
+It also sets up mirrors, which are read-only RocksDB secondary instances of the replicas that belong to other processes
+on the same machine.
+"""
 
 from __future__ import annotations
 
@@ -35,20 +39,20 @@ from shardforge.txn.lost_metadata import make_metadata_anew
 from shardforge.versions import OLDEST, ClusterVersion
 
 MIRRORS = "mirrors"
-"""The folder in which mirrors keep RocksDB's messages."""
+"""The directory in which mirrors write RocksDB's log messages."""
 MIRRORS_SHARE = 8
-"""Mirrors may take an eighth of a process's memory."""
+"""Mirrors may use one eighth of a process's memory."""
 
 logger = logging.getLogger("shardforge.store")
 
 
 def newest_cache_bytes(config: Config) -> int:
-    """Memory of the newest-version caches of all shards together: half of storage.block_cache_size."""
+    """Return the total size of all shards' newest-version caches, which is half of storage.block_cache_size."""
     return apportioned(config).storage.block_cache_size // 2
 
 
 def replica_options(config: Config) -> ReplicaOptions:
-    """The settings of each of a node's replicas, from the configuration."""
+    """Build the options for a node's replicas from the configuration."""
     raft = config.raft
     return ReplicaOptions(
         raft.snapshot_interval_entries,
@@ -61,7 +65,7 @@ def replica_options(config: Config) -> ReplicaOptions:
 
 
 def engine_memory(config: Config) -> SharedMemory:
-    """The block cache, the memtables' budget and the open files of one process."""
+    """Create the block cache, memtable budget and open-file pool that the engines of one process share."""
     storage = apportioned(config).storage
     budget = budget_of_process(config.sql.max_connections)
     files = FilePool(budget.data_files, budget.pool)
@@ -69,20 +73,20 @@ def engine_memory(config: Config) -> SharedMemory:
 
 
 def rocksdb_engines(config: Config, memory: SharedMemory | None = None) -> RocksEngines:
-    """Opens RocksDB as it is configured. All instances share cache and memtable memory."""
-    compression = cast("Compression", config.storage.compression)  # the configuration checks the choice
+    """Return a factory for the configured RocksDB engines. All instances share the block cache and memtable memory."""
+    compression = cast("Compression", config.storage.compression)  # the configuration has validated the value
     return RocksEngines(memory or engine_memory(config), compression)
 
 
 def files_in_memory(shelf: Shelf, shard: ShardDescriptor) -> MemoryFiles:
-    """The files of a shard on a shelf, which gets empty ones if it has none."""
+    """Return a shard's in-memory files from `shelf`, creating empty ones if it has none."""
     return shelf.setdefault(shard.id, (shard, MemoryFiles(shelf=shelf)))[1]
 
 
 def mirroring_on_disk(directory: DataDirectory, config: Config, memory: SharedMemory, machine: Machine) -> Mirroring:
-    """Opens the shards of the machine's other processes, with the block cache of this one."""
+    """Set up mirrors of the shards of this machine's other processes. They use this process's block cache."""
     scratch = directory.path / MIRRORS
-    shutil.rmtree(scratch, ignore_errors=True)  # what a killed process has left
+    shutil.rmtree(scratch, ignore_errors=True)  # left behind by a killed process
     bytes_max = machine.bytes + apportioned(config).cluster.memory // MIRRORS_SHARE
     return Mirroring(machine, lambda _owner, _shard, path: RocksMirror(Path(path), scratch, memory), bytes_max)
 
@@ -109,11 +113,11 @@ def open_host(
     engines: Engines | None = None,
     version: ClusterVersion = OLDEST,
 ) -> Host:
-    """The replicas of a node's directory, or of memory, where `in_memory` may keep them.
+    """Open the replicas in a node's directory, or in memory if `directory` is None. `in_memory` can retain the latter.
 
-    Those of a new cluster are made now, with these first voters; a node that joins one (no `voters`) is given its own.
-
-    `on_failure` is called when a replica had to stop: its shard is not served here until a restart.
+    For a new cluster, the replicas are created now with `voters` as their initial voters. A node that joins a cluster
+    has no `voters`, and is assigned its replicas later. `on_failure` is called when a replica has to stop. This node
+    then does not serve that shard until it restarts.
     """
     count = config.sharding.initial_shard_count
     lost: Lost = {}

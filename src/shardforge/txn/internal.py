@@ -1,4 +1,4 @@
-"""Transactions of the node's own, which commit as soon as their work is done."""
+"""Runs the node's internal transactions, which commit as soon as their work is done."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
 
 async def transact[T](coordinator: Coordinator, work: Callable[[Transaction], Awaitable[T]]) -> T:
-    """Run `work`, commit its writes, and return its result. Raises DatabaseError: nothing is written."""
+    """Run `work`, commit its writes, and return its result. On an error, roll back and re-raise it."""
     transaction = coordinator.begin(Isolation.READ_COMMITTED)
     try:
         found = await work(transaction)

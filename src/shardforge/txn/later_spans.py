@@ -1,6 +1,7 @@
-"""Rows of a scan's later spans, fetched before their turn so that several shards cost one round trip.
+"""Prefetches the later spans of a scan, so that reading several shards costs one round trip.
 
-Nobody waits for a shard before the scan has reached it. A call that fails is forgotten, and the scan asks again.
+The scan does not wait for a shard until it reaches that shard. A failed prefetch is discarded, and the scan requests
+the rows again.
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ from shardforge.shard.sharing.copies import Copies
 from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = limits.declare(__name__, "SHARDS_MAX", 16, small=2)
-"""This many shards are asked ahead, each for one page."""
+"""Maximum number of shards to prefetch from, one page each."""
 
 type _Ended = asyncio.Future[Scanned | DatabaseError]
 
 
 class LaterSpans:
-    """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
+    """The upcoming spans of a scan, grouped by shard, and the rows that have been prefetched for them."""
 
     def __init__(self, spans: list[Bounds], router: Router[Shard], copies: Copies, timestamp: Timestamp) -> None:
         self.fetched: dict[int, tuple[Chunk, bytes]] = {}
         self.filtered = 0
-        """The rows that these calls have left out, until the scan has counted them."""
+        """The number of rows that the prefetch calls filtered out, and that the scan has not counted yet."""
         self._spans = spans
         self._router = router
         self._copies = copies
@@ -41,10 +42,10 @@ class LaterSpans:
         self._sorted = 0
         self._timestamp = timestamp
         self._sent: dict[Shard, _Ended] = {}
-        """The shards that were asked ahead and have not been reached. Each future tells that the call has ended."""
+        """The prefetched shards that the scan has not reached yet. Each future completes when its call ends."""
 
     def of(self, shard: Shard, current: int) -> list[int]:
-        """The places of later spans that lie within a shard, and are not fetched."""
+        """Return the indexes of the later spans that lie entirely within `shard` and have not been fetched."""
         if current >= self._sorted:
             self._sorted = min(current + CHUNK_MAX, len(self._spans))
             for number in range(current + 1, self._sorted):
@@ -57,7 +58,10 @@ class LaterSpans:
         return left
 
     def ask_others(self, shard: Shard, current: int, call: ScanSpans) -> None:
-        """Send such a call to the other remote shards with later spans, or prepare their copies. `of` comes first."""
+        """Send `call` to the other remote shards that have later spans, or prepare their local copies.
+
+        Call `of` first.
+        """
         for other in list(self._numbers):
             if other is shard or other in self._sent or len(self._sent) >= SHARDS_MAX:
                 continue
@@ -76,8 +80,8 @@ class LaterSpans:
         settle(ended, page)
 
     async def arrive(self, shard: Shard) -> bool:
-        """Wait for the call that was sent ahead to a shard. False: there is none. Raises 57P03."""
+        """Wait for the shard's prefetch call. Return False if there is none. Raises 57P03."""
         ended = self._sent.pop(shard, None)
         if ended is not None and not ended.done() and type(page := await ended) is ConsensusError:
-            raise page  # a second call would look for the leader as long again
+            raise page  # a second call would wait just as long for a leader
         return ended is not None

@@ -1,4 +1,4 @@
-"""Takes the keys of one `Transaction.lock` through their steps, in their order and with few calls."""
+"""Locks the keys of one `Transaction.lock` call in order, batching the requests to remote leaders."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 _PREFETCH_KEYS_MIN: Final = limits.declare(__name__, "_PREFETCH_KEYS_MIN", 64, small=2)
-"""When at least this number of rows is locked at once, their newest versions are first read in one batch."""
+"""When at least this many rows are locked together, their newest versions are prefetched in one batch."""
 
 
 async def lock_portion(
@@ -31,9 +31,9 @@ async def lock_portion(
     are_entries: bool,
     result: list[Locked],
 ) -> bool:
-    """Lock the next `KEYS_A_CALL` keys that `result` lacks, and append them to it. False: the policy stops here.
+    """Lock the next `KEYS_A_CALL` keys of `wanted`, and append them to `result`. Return False if `policy` stops early.
 
-    When a key's leader is remote, the keys after it are asked for in the same round trip, ahead of their turn.
+    When a key's leader is remote, the locks on the following keys are requested in advance, in the same round trip.
     """
     start = len(result)
     keys = wanted[start : start + KEYS_A_CALL]
@@ -79,7 +79,7 @@ async def _ask_ahead(transaction: Transaction, keys: Sequence[bytes], wish: Wish
 async def _lock_as_wished(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, wish: Wish
 ) -> Locked:
-    """Lock a proposed key, or an entry with the row that it names."""
+    """Lock a key proposed by ON CONFLICT, or an index entry together with the row that it points to."""
     while True:
         before = transaction.locks.get(key)
         if policy is WaitPolicy.PROPOSE:
@@ -95,7 +95,7 @@ async def _lock_as_wished(
 async def locked_intents(
     transaction: Transaction, keys: Sequence[bytes], strength: LockStrength
 ) -> dict[bytes, bytes | None]:
-    """Return the values of the transaction's intents on those keys that are locked strongly enough already."""
+    """Return the values of the transaction's intents on keys that it already holds with at least `strength`."""
     unbuffered = [key for key in keys if key not in transaction.writes.values]
     if transaction.row_locks.spans is None:
         return await transaction.intents_on([key for key in unbuffered if holds(transaction, key, strength)])

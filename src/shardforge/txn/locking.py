@@ -1,8 +1,8 @@
-"""Locks one row for a transaction, and decides what the transaction sees of the locked row.
+"""Locks one row for a transaction, and determines which value of the locked row the transaction sees.
 
-`try_lock_row` is the way without a call, and `lock_in_turn` asks the row's leader. Both record the lock in the
-transaction and return the row's newest value. `Transaction.lock` takes many rows through these two, and `row_locks`
-makes the calls.
+`try_lock_row` is the fast path that needs no call, and `lock_in_turn` calls the row's leader. Both record the lock in
+the transaction and return the row's newest value. `Transaction.lock` uses them to lock many rows, and `row_locks` makes
+the calls.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ _WAIT_POLICIES: Final = {
 }
 
 
-# ---- taking a lock -------------------------------------------------------------------------------
+# ---- acquiring a lock ----------------------------------------------------------------------------
 
 
 def holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    """Whether the transaction has locked the row with this strength or a greater one. Locks on spans do not count."""
+    """Whether the transaction has a row lock of at least this strength on the key. Span locks do not count."""
     held = transaction.locks.get(key)
     return held is not None and held.strength >= strength
 
 
 def may_write(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    """Whether the transaction holds the key with this strength, by a row lock or by a span."""
+    """Whether the transaction has a row lock or a span lock of this strength on the key."""
     if holds(transaction, key, strength):
         return True
     spans = transaction.row_locks.spans
@@ -56,14 +56,14 @@ def _needs_row(policy: WaitPolicy) -> bool:
 
 
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    """A row under a new row number is written without a lock. Nobody else can delete it, which KEY SHARE is for."""
+    """A row with a new row number is written without a lock. Others cannot delete it, so it satisfies KEY SHARE."""
     if key not in transaction.writes.values:
         return False
     return strength is LockStrength.KEY_SHARE or holds(transaction, key, strength)
 
 
 def is_worth_locking_ahead(transaction: Transaction, key: bytes, wish: Wish) -> bool:
-    """Whether the row's lock would take a call to another process, and that call has not been made yet."""
+    """Whether locking the row would need a call to another process that has not been made yet."""
     locks = transaction.row_locks
     if transaction.coordinator.router.shard_of(key).local is not None or locks.is_ahead(key):
         return False
@@ -78,14 +78,14 @@ def is_worth_locking_ahead(transaction: Transaction, key: bytes, wish: Wish) -> 
 def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
     """Lock one row without a call. Return None if the row needs `lock_in_turn`.
 
-    No call is needed if the transaction has written the row or remembers it, if the row was locked ahead, or if its
-    leader is in this process and can grant the lock at once.
+    No call is needed if the transaction has written or cached the row, if the row was locked in advance, or if its
+    leader is in this process and can grant the lock immediately.
     """
     if _has_written_and_holds(transaction, key, strength):
         return Locked(key, granted=True, value=transaction.writes.values[key], changed=False)
     existing = policy is WaitPolicy.EXISTING
     if transaction.may_be_intent(key) or (existing and transaction.isolation is not Isolation.READ_COMMITTED):
-        return None  # an intent or the snapshot decides whether there is a row, and reading either may wait
+        return None  # whether the row exists depends on an intent or the snapshot, and reading either may wait
     locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(key)
     leader, remembered = shard.local, locks.remembered(key)
     if remembered is not None and holds(transaction, key, strength):
@@ -111,10 +111,10 @@ def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, p
 async def lock_in_turn(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, *, may_wait: bool = True
 ) -> Locked:
-    """Lock one row by a call to its leader, and wait in the row's queue if the policy allows that.
+    """Lock one row by calling its leader, and wait in the row's queue if the policy allows it.
 
     If another transaction holds the row and the policy forbids waiting, the result has the row's value but is not
-    granted. Without `may_wait`, it has no value either.
+    granted. If `may_wait` is false, it has no value either.
     """
     wait = wait_policy(transaction, key, policy) if may_wait else LockWaitPolicy.NEVER
     if policy is WaitPolicy.EXISTING and transaction.isolation is not Isolation.READ_COMMITTED:
@@ -134,10 +134,10 @@ async def lock_in_turn(
 
 
 def wait_policy(transaction: Transaction, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
-    """Translate a statement's policy into the one that the leader follows.
+    """Translate a statement's wait policy into the policy that the leader applies.
 
-    The leader does not know the transaction's buffered writes. So it must not decide by the committed row whether to
-    wait for a key that the transaction has written.
+    The leader does not see the transaction's buffered writes. So for a key that the transaction has written, it must
+    not use the committed row to decide whether to wait.
     """
     wait = _WAIT_POLICIES[policy]
     is_own = _is_own(transaction, key) if wait is LockWaitPolicy.FOR_ROW else key in transaction.writes.values
@@ -148,15 +148,15 @@ def _is_own(transaction: Transaction, key: bytes) -> bool:
     return key in transaction.locks or key in transaction.writes.values
 
 
-# ---- recording it, and what the transaction sees -------------------------------------------------
+# ---- recording a lock, and the row's visibility --------------------------------------------------
 
 
 def note_row(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, row: tuple[bool, Entry]
 ) -> Locked:
-    """Record a leader's answer to `LockRow`, and return the row as the transaction sees it.
+    """Record a leader's response to `LockRow`, and return the row as the transaction sees it.
 
-    `row` says whether the lock was granted, and has the newest version. The transaction must have no intent on the key.
+    `row` holds whether the lock was granted, and the newest version. The transaction must have no intent on the key.
     """
     granted, newest = row
     if not granted:
@@ -194,8 +194,9 @@ def note_lock(transaction: Transaction, key: bytes, strength: LockStrength, newe
 def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
     """Return a locked row as the transaction sees it: its own write, or else the newest committed version.
 
-    Above READ COMMITTED a version that is newer than the snapshot raises 40001, with exceptions. KEY SHARE and LEAVING
-    ask only that the key still exists. An INSERT at REPEATABLE READ gets the row, so that it can report the duplicate.
+    Above READ COMMITTED, a version newer than the snapshot raises 40001, with two exceptions. KEY SHARE and LEAVING
+    only require that the key still exists. An INSERT at REPEATABLE READ gets the row, so that it can report the
+    duplicate.
     """
     version, value = newest
     values = transaction.writes.values
@@ -211,7 +212,7 @@ def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: Lock
 
 
 def _gone(transaction: Transaction, key: bytes, version: int) -> Locked:
-    """Return a key that has no row, and is not locked. Above READ COMMITTED, a deletion since the snapshot is 40001."""
+    """Return the result for an unlocked key without a row. Above READ COMMITTED, a concurrent deletion raises 40001."""
     changed = 0 < transaction.snapshot < version
     if changed and transaction.isolation is not Isolation.READ_COMMITTED:
         raise serialization_failure()
@@ -223,7 +224,7 @@ def _is_in_own_index(transaction: Transaction, key: bytes) -> bool:
 
 
 def _not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: WaitPolicy) -> Locked:
-    """Return a row that another transaction holds, and that the leader has not waited for.
+    """Return the result for a row that another transaction holds and that the leader did not wait for.
 
     Raises 55P03 for NOWAIT, and 40001 if the row is newer than the snapshot and the isolation level forbids that.
     """
@@ -249,11 +250,11 @@ def conflicting_row(transaction: Transaction, key: bytes, version: int, value: b
     return Locked(key, granted=held, value=value, changed=changed)
 
 
-# ---- giving it back ------------------------------------------------------------------------------
+# ---- releasing a lock ----------------------------------------------------------------------------
 
 
 def set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> None:
-    """Weaken the key's lock to `before`, or give it back if that is None. The key must not have been written since."""
+    """Downgrade the key's lock to `before`, or release it if that is None. The key must not have been written since."""
     if before is not None:
         weaken(transaction, key, before.strength)
         return
@@ -262,7 +263,7 @@ def set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> N
 
 
 def weaken(transaction: Transaction, key: bytes, strength: LockStrength) -> None:
-    """Reduce a lock that the transaction holds to `strength`, if it is stronger."""
+    """Downgrade a lock that the transaction holds to `strength`, if it is stronger."""
     held = transaction.locks[key]
     if held.strength > strength:
         transaction.locks[key] = HeldLock(strength, held.version)

@@ -1,4 +1,8 @@
-"""A lone change in its client's process: one call, and after a lost answer the question for its receipt (rule R5)."""
+"""Sends a *lone change*: a single-row autocommit statement that the shard's leader executes and commits in one call.
+
+The leader stores the result as a *receipt*. If the response is lost, the sender recovers the outcome by asking for that
+receipt (rule R5).
+"""
 
 from __future__ import annotations
 
@@ -15,18 +19,18 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
 
 _REFUSALS: Final = ("55P03", "40P01")
-"""The errors with which a leader ends a change's wait for a lock. The change is declined for good."""
+"""The errors with which a leader ends a change's lock wait. The change is then permanently declined."""
 
 
 class LoneChange:
-    """One change on its way. Once it has its row, it goes on whatever becomes of its session, like a COMMIT."""
+    """One lone change in flight. Once it has locked its row, it completes even if its session ends, like a COMMIT."""
 
     def __init__(self, coordinator: Coordinator, shard: Shard, key: bytes, reply: Reply[ChangeAnswer]) -> None:
-        """`shard` is what `Coordinator.lone_shard` has just given. `reply` may get 40003, or one of `_REFUSALS`."""
+        """`shard` must be fresh from `Coordinator.lone_shard`. `reply` may receive 40003 or one of `_REFUSALS`."""
         self.undecided = False
-        """Whether it may yet be committed, so that its table locks have to stay (rule R7)."""
+        """Whether the change may still commit, in which case its table locks must be held (rule R7)."""
         self.on_end: Callable[[bool], None] | None = None
-        """It is told whether the change was committed, when that is known."""
+        """Called with whether the change committed, once that is known."""
         self.txn = coordinator.next_id()
         self._coordinator = coordinator
         self._shard = shard
@@ -35,7 +39,7 @@ class LoneChange:
         self._awaited: Awaited | None = None
 
     def send(self, change: Any, began_us: int | None = None, timeout_ms: int = 0) -> None:
-        """Make a `ChangeRow` call. Only a leader in this process takes a `change` that is not made of plain values."""
+        """Send the `ChangeRow` call. Unless the leader is in this process, `change` must consist of plain values."""
         if not self._coordinator.write_gate.try_enter(self.txn, self):
             self._tell(DECLINED)
             return
@@ -46,7 +50,7 @@ class LoneChange:
         self._awaited = shard.call(call, self._answered)
 
     def withdraw(self) -> None:
-        """Have the leader decline the change if that still waits for a lock. The outcome comes in either case."""
+        """Make the leader decline the change if it is still waiting for a lock. The outcome is reported either way."""
         awaited, self._awaited = self._awaited, None
         if awaited is not None:
             awaited.give_up()
@@ -62,7 +66,7 @@ class LoneChange:
             self._decided(DECLINED, answer)
         else:
             self._begin_inquiry()
-            if not self._shard.retired and answer.sqlstate == "57P03":  # the client has waited long enough
+            if not self._shard.retired and answer.sqlstate == "57P03":  # do not keep the client waiting any longer
                 self._tell(unknown_outcome())
 
     def _begin_inquiry(self) -> None:
@@ -72,7 +76,7 @@ class LoneChange:
         self._decided(await ask_until_answered(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
 
     def break_off(self, _cause: object) -> None:
-        """No step follows, so a client without an answer gets 40003."""
+        """Stop tracking the change. If the client has no reply yet, it gets 40003."""
         self._coordinator.lone.pop(self.txn, None)
         self._coordinator.write_gate.leave(self.txn)
         self._tell(unknown_outcome())
@@ -80,7 +84,7 @@ class LoneChange:
     def _decided(self, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
         coordinator = self._coordinator
         coordinator.write_gate.leave(self.txn)
-        if self.txn not in coordinator.lone:  # the incarnation has ended, so leaders take its changes for confirmed
+        if self.txn not in coordinator.lone:  # the incarnation has ended, so leaders treat its changes as confirmed
             self._tell(unknown_outcome())
             return
         del coordinator.lone[self.txn]

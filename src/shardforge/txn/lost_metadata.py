@@ -1,8 +1,9 @@
-"""Rebuilds the metadata.toml of a lone node's shards where the file and its copy are damaged.
+"""Rebuilds a shard's metadata.toml on a single-node cluster when both the file and its backup copy are corrupt.
 
-Everything in it is told in a second place: the engine's folder by the folder itself, the shard's span by its engine
-once it was split or merged, else by the shard map in the meta shard, else by how the first shards divide the keys. A
-node that is one of several needs none of this: a shard that cannot be opened comes from the others.
+Everything in the file can be derived from other sources. The engine's directory is found by listing the shard's
+directory. The shard's span is read from its engine if the shard was ever split or merged. Otherwise it comes from the
+shard map in the meta shard or, failing that, from the initial partitioning of the key space. A node in a larger cluster
+does not need this, because it copies a shard that it cannot open from the other nodes.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from shardforge.storage.rocksdb.engine_folders import DATA
 from shardforge.txn.shards.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
-"""A shard of which nothing is known."""
+"""Placeholder for a shard about which nothing is known."""
 
 
 def make_metadata_anew(directory: DataDirectory, engines: Engines, node: NodeId) -> None:
-    """Do so for each shard that needs it. Blocks. Raises DamageError when one cannot be told."""
+    """Rebuild the metadata of each shard that needs it. Blocks. Raises DamageError if a shard's span is unknown."""
     if directory.identity.members != (node,):
         return
     known, lost = joined_shards(directory)
@@ -48,7 +49,7 @@ def make_metadata_anew(directory: DataDirectory, engines: Engines, node: NodeId)
         if shard is None:
             raise DamageError(
                 damage.message,
-                detail=f"Its copy is damaged too, and no other file tells which keys shard {number} holds.",
+                detail=f"Its copy is corrupt too, and no other file records the key range of shard {number}.",
                 hint="Restore a backup into a new data directory: shardforge restore",
             )
         span = shard.span
@@ -63,7 +64,7 @@ def _shards(
     folders: Mapping[ShardId, Path],
     node: NodeId,
 ) -> dict[ShardId, ShardDescriptor]:
-    """The shards whose engines are in `folders`, as far as it can be told what they are."""
+    """Reconstruct the descriptors of the shards whose engines are in `folders`, as far as possible."""
     meta = folders.get(META_SHARD) or directory.shard(META_SHARD).path / directory.read_metadata(META_SHARD).data
     rows: Mapping[ShardId, ShardRow] = {}
     with suppress(DamageError):
@@ -77,13 +78,13 @@ def _shards(
     unknown = folders.keys() - found.keys()
     count = min(max(1, len(known) + len(folders) - 1), BUCKETS)
     first = [one for one in initial_shards(count, (node,)) if one.id in unknown]
-    if tiles([*known, *found.values(), *first]):  # so none was ever split
+    if tiles([*known, *found.values(), *first]):  # then none of these shards was ever split
         found |= {shard.id: shard for shard in first}
     return found
 
 
 def _folder_that_counts(directory: DataDirectory, engines: Engines, shard: Path) -> Path:
-    """The engine's folder that has come furthest: a crash may have left others beside it."""
+    """Return the engine directory with the highest applied index. A crash may have left older ones behind."""
     files = directory.files
     folders = [path for path in matching(files, shard, f"{DATA}*") if files.status(path).is_folder] or [shard / DATA]
     return max(folders, key=lambda path: (_applied(directory, engines, path), files.status(path).modified_ns))
@@ -97,7 +98,7 @@ def _applied(directory: DataDirectory, engines: Engines, folder: Path) -> int:
 
 
 def _read[T](directory: DataDirectory, engines: Engines, folder: Path, read: Callable[[Engine], T]) -> T | None:
-    """Read from the engine in a folder; None: it cannot be opened."""
+    """Apply `read` to the engine in a directory. Return None if the engine cannot be opened."""
     if not directory.files.exists(folder):
         return None
     try:

@@ -1,7 +1,7 @@
-"""Locks and reads a *run* in one step: many existing rows of one shard, none of which the transaction has written.
+"""Locks and reads a *run* in one step. A run is many existing rows of one shard that the transaction has not written.
 
-An UPDATE or DELETE of a whole table would spend most of its time on one lock and one seek after the other.
-These steps take a run as a whole or not at all. A run with an unusual row is left to `locking`.
+An UPDATE or DELETE of a whole table would otherwise spend most of its time locking and seeking row by row. These
+functions handle either the whole run or none of it. A run that contains a special case falls back to `locking`.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 
 async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: LockStrength, before: int) -> bool:
-    """Lock rows that nobody else holds, and that are as the snapshot has them. Else do nothing and return False.
+    """Lock the rows if all are free and unchanged since the snapshot. Otherwise lock none and return False.
 
-    `before` counts the rows that the statement has locked. Once these are too many to remember, spans take the others
-    at once, as they would at the next escalation.
+    `before` is the number of rows that the statement has already locked. Once those are too many to track individually,
+    further runs take span locks directly, as the next escalation would do anyway.
     """
     shard, locks, coordinator = _plain_shard(transaction, keys), transaction.row_locks, transaction.coordinator
     if shard is None or not transaction.snapshot:
@@ -44,7 +44,7 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
     except BaseException:
         locks.withdraw(transaction, shard, keys)
         raise
-    if answer.versions is None or shard.retired:  # the reclaim has not heard of these locks (rule R6)
+    if answer.versions is None or shard.retired:  # the lock reclaim did not include these locks (rule R6)
         return False
     locks.enter(transaction, shard, answer.lock_epoch)
     if as_spans:
@@ -56,7 +56,7 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
 
 
 def try_lock_rows(transaction: Transaction, keys: Sequence[bytes], strength: LockStrength) -> list[Locked] | None:
-    """Lock a run as `lock_run` does and return its rows, if its leader is in this process. Else return None."""
+    """Like `lock_run`, but only for a leader in this process. Return the rows, or None if they were not locked."""
     shard = _plain_shard(transaction, keys)
     if shard is None or shard.local is None:
         return None
@@ -90,7 +90,7 @@ def _note_locks(
 
 
 async def locked_values(transaction: Transaction, keys: Sequence[bytes]) -> list[bytes] | None:
-    """Return the values of a run that the transaction has locked, singly or by spans. None: `lock` has to read them."""
+    """Return the values of a run that is covered by row or span locks, or None if `lock` has to read them."""
     shard = _plain_shard(transaction, keys)
     if shard is None:
         return None
@@ -101,14 +101,14 @@ async def locked_values(transaction: Transaction, keys: Sequence[bytes]) -> list
         except MovedError:
             return None
         for _, value in found.versions:
-            if value is None:  # the locks are lost
+            if value is None:  # the locks have been lost
                 return None
             values.append(value)
     return values
 
 
 def _plain_shard(transaction: Transaction, keys: Sequence[bytes]) -> Shard | None:
-    """The shard of the keys, if they are a run."""
+    """Return the shard of the keys if they form a run, and None otherwise."""
     if len(keys) < RUN_KEYS_MIN or not transaction.row_locks.is_plain:
         return None
     router = transaction.coordinator.router

@@ -1,7 +1,8 @@
-"""One incarnation of a process on the cluster's roster, with its lease.
+"""Maintains this process's entry on the roster, the cluster's list of live processes, and the lease on that entry.
 
-It renews its membership twice a second. By its own clock it stops serving before the controller can declare it dead.
-Once it is dead, it commits nothing that was not prewritten before (rule R8).
+Each time a process joins the roster, it gets a new incarnation number. It renews its lease twice a second. Measured by
+its own clock, it stops serving before the controller can declare it dead. Once it is dead, it can commit only what it
+had already prewritten (rule R8).
 """
 
 from __future__ import annotations
@@ -32,9 +33,10 @@ log = logging.getLogger("shardforge.cluster")
 
 
 async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
-    """Enter the roster in the place of the node's last process, however long there is no controller.
+    """Join the roster, replacing the node's previous process. Retries indefinitely while there is no controller.
 
-    Requires: that process runs no session any more. Raises 57P03 when the meta shard has stopped on its only node.
+    Requires: the previous process no longer runs any session. Raises 57P03 if the meta shard has stopped on its only
+    node.
     """
     oracle, node = services.oracle, services.host.node
     while True:
@@ -44,24 +46,24 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         except ConsensusError as error:
             if services.client.failure(services.client.router.shard_of(META_START)) is not None:
                 raise
-            log.debug("this process is no member yet: %s", error)
+            log.debug("this process has not joined the roster yet: %s", error)
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
-        if oracle.roster.incarnation_at(node) == former:  # it has learned nothing, and a local call never yields
+        if oracle.roster.incarnation_at(node) == former:  # no new information, and a local call never yields
             await services.clock.sleep(AGAIN_SECONDS)
 
 
 class Membership:
-    """The place of this process on the roster, from `join` until it leaves or is declared dead."""
+    """This process's entry on the roster, from `join` until the process leaves or is declared dead."""
 
     def __init__(self, services: ShardServices, snapshots: Snapshots, incarnation: int, asked_ns: int) -> None:
         self.incarnation = incarnation
         self.listeners: list[Callable[[], None]] = []
-        """Each is called when the roster has changed."""
+        """Callbacks that run when the roster changes."""
         self.alive = True
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when it is off the roster."""
+        """Completes when this process is removed from the roster."""
         self._services = services
         self._oracle = services.oracle
         self._snapshots = snapshots
@@ -81,22 +83,22 @@ class Membership:
 
     @property
     def roster(self) -> Mapping[int, NodeId]:
-        """The node of each process, by incarnation, as last heard."""
+        """Maps each process's incarnation to its node, according to the last roster received."""
         return self._oracle.members
 
     @property
     def controller_listeners(self) -> list[Callable[[], None]]:
-        """Each is called when another node may have become the controller."""
+        """Callbacks that run when the controller may have moved to another node."""
         return self._services.client.router.shard_of(META_START).listeners
 
     async def is_listed(self, incarnation: int) -> bool:
-        """Whether a process is on the roster, which is read again for a stranger. Raises 57P03."""
+        """Whether a process is on the roster. An unknown incarnation refreshes the roster first. Raises 57P03."""
         if incarnation not in self.roster:
             await self._oracle.refresh()
         return incarnation in self.roster
 
     async def refresh(self) -> None:
-        """Learn the present roster. Raises 57P03, and 57P01 if this process is not on it."""
+        """Fetch the current roster. Raises 57P03, and 57P01 if this process is not on it."""
         await self._oracle.refresh()
         self.check()
 
@@ -114,7 +116,7 @@ class Membership:
             settle(self.ended, None)
 
     async def end(self, *, leave: bool) -> None:
-        """Serve no more. `leave`: tell the controller, if that takes a moment only, so that nobody waits for it."""
+        """Stop serving. With `leave`, try briefly to notify the controller, so that others need not wait."""
         leave = leave and self.alive
         self._end()
         if leave:
@@ -124,33 +126,36 @@ class Membership:
     # ---- the lease -------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Raise 57P01 if the last roster lacks this process. Behind a fresh timestamp, that is as good as the lease."""
+        """Raise 57P01 if this process is not on the last roster.
+
+        After a fresh timestamp, this can replace the lease.
+        """
         if not self.alive:
             raise declared_dead()
 
     def held(self) -> bool:
-        """Whether nobody can have declared this process dead."""
+        """Whether the lease is valid, which guarantees that this process has not been declared dead."""
         return self._now_ns() < self._until_ns
 
     def give_up_lease(self) -> None:
-        """Hold the lease no more, for good. From now on this process may be declared dead at any moment."""
+        """Give up the lease permanently. From now on this process may be declared dead at any time."""
         self._renews, self._until_ns = False, min(self._until_ns, self._now_ns())
 
     def check_in_touch(self) -> None:
-        """Raise as `check` does, and 57P03 if no controller has answered for long."""
+        """Raise the same errors as `check`, and 57P03 if no controller has responded for `UNREACHABLE_SECONDS`."""
         self.check()
         if (self._now_ns() - self._until_ns) / 1e9 > UNREACHABLE_SECONDS - LEASE_SECONDS:
             raise _no_controller()
 
     async def wait(self) -> None:
-        """Return when the lease is held. Raises 57P01, and 57P03 when no controller answers for long."""
+        """Wait until the lease is valid. Raises 57P01, and 57P03 if no controller responds within the timeout."""
         while not self.held():
             self.check()
             if not await self._changed.wait(UNREACHABLE_SECONDS):
                 raise _no_controller()
 
     async def renew(self) -> None:
-        """Renew the lease, and learn the horizon. Raises 57P03."""
+        """Renew the lease, and receive the garbage collection horizon. Raises 57P03."""
         oracle, asked_ns = self._oracle, self._now_ns()
         oldest = min(self._snapshots.oldest(oracle.last), oracle.awaited_from)
         call = Renew(oracle.roster.version, self.incarnation, oldest, oracle.timeline.newest)
@@ -160,11 +165,11 @@ class Membership:
 
     async def _ask(self) -> None:
         if self.alive:
-            _ = self._tasks.spawn(self.renew())  # a lost renewal must not keep the next one back
+            _ = self._tasks.spawn(self.renew())  # a lost renewal must not delay the next one
 
 
 def _no_controller() -> ConsensusError:
     return ConsensusError(
         "this node cannot reach a majority of the cluster",
-        hint="Try again in a moment, or look at it with: shardforge cluster status",
+        hint="Try again in a moment, or check the cluster with: shardforge cluster status",
     )

@@ -1,7 +1,8 @@
-"""Reads of the newest committed rows, for a statement amid which nobody else runs.
+"""Reads the newest committed rows for a statement that runs to completion without yielding to the event loop.
 
-While it reads only leaders in this process, its snapshot is the moment in which it runs. Other processes do not stand
-still, so for copies it needs a timestamp. Whatever is not known at once raises DeclinedError.
+As long as the statement reads only from leaders in this process, nothing can change while it runs, so it needs no
+snapshot timestamp. Other processes do keep running, so reading a copy of their shards requires one. Any read that
+cannot be answered immediately raises DeclinedError.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from shardforge.txn.transaction import Transaction
 
 
 class Newest(Reader):
-    """The view of such statements of one session. It holds nothing, so nobody need end it."""
+    """The reader for one session's non-yielding statements. It holds no resources, so it need not be closed."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         super().__init__(coordinator)
@@ -29,7 +30,10 @@ class Newest(Reader):
         self._timestamp = Timestamp(0)
 
     def enter(self, transaction: Transaction | None, timestamp: Timestamp) -> None:
-        """Read within a transaction from now on, and see its writes; None: outside any. The timestamp may be 0."""
+        """Read within `transaction` and see its writes, or outside any transaction if it is None.
+
+        `timestamp` may be 0.
+        """
         self._within, self._timestamp, self.missing = transaction, timestamp, None
         self.writes = self._no_writes if transaction is None else transaction.writes
 
@@ -45,15 +49,15 @@ class Newest(Reader):
         return entry[1]
 
     async def read_timestamp(self) -> Timestamp:
-        """Decline: whoever asks for it may wait afterwards."""
+        """Always decline, because a caller that needs a timestamp may wait afterwards."""
         raise DeclinedError
 
     async def get(self, key: bytes) -> bytes | None:
-        """The value of `key`."""
+        """Return the value of `key`."""
         return self._value(key)
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values of `keys`, in their order."""
+        """Return the values of `keys`, in order."""
         found: list[bytes | None] = []
         for key in keys:
             if len(found) % ROWS == ROWS - 1:
@@ -64,7 +68,7 @@ class Newest(Reader):
     def open_scan(
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
-        """A scan at the last timestamp that was given. A commit under way declines it."""
+        """Open a scan at the latest known timestamp. The scan declines if it encounters a commit in progress."""
         self.snapshot = self._timestamp or self.coordinator.newest_timestamp()
         if not self.snapshot or not (self._within is None or self._within.sees_newest):
             raise DeclinedError

@@ -1,4 +1,4 @@
-"""The values of keys: from a replica on this machine where it can answer, and else by one call for each shard."""
+"""Reads the values of individual keys, from a replica on this machine if possible, or else with one call per shard."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 1_000, small=3)
 
 
 def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
-    """The committed version of a key at a timestamp, if that is known without waiting."""
+    """Return the committed version of a key at a timestamp, or None if that would require waiting."""
     reader = shard.reader(timestamp)
     if reader is None:
         return None
     try:
         return reader.try_version(key, timestamp) if reader.knows(key, timestamp) else None
-    except DamageError, LargeRowError:  # a call can wait for the repair, or read in slices
+    except DamageError, LargeRowError:  # a call can wait for the repair, or read the row in slices
         return None
 
 
 async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
-    """The committed values of keys at a timestamp, in their order."""
+    """Return the committed values of `keys` at a timestamp, in order."""
     versions = await versions_at(coordinator, keys, timestamp)
     return [entry[1] for entry in versions]
 
@@ -44,7 +44,7 @@ async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: 
 async def values_past_damage(
     coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, passes_gap: Callable[[Gap], None]
 ) -> list[bytes | None]:
-    """As `values_at`, also from a quarantined shard. An unreadable row is reported, and counts as absent."""
+    """Like `values_at`, but also reads quarantined shards. An unreadable row is reported and treated as absent."""
     found: list[bytes | None] = []
     for key in keys:
         past = await coordinator.client.ask_at(key, ScanPastDamage(key, key + b"\x00", timestamp))
@@ -55,7 +55,7 @@ async def values_past_damage(
 
 
 async def stored_values(transaction: Transaction, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
-    """The committed values of keys, as a transaction is to read them."""
+    """Return the committed values of `keys`, skipping corruption if the transaction allows that."""
     passes_gap = transaction.passes_gap
     if passes_gap is None:
         return await values_at(transaction.coordinator, keys, timestamp)
@@ -63,7 +63,7 @@ async def stored_values(transaction: Transaction, keys: Sequence[bytes], timesta
 
 
 async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[Entry]:
-    """As `values_at`, with the timestamp of each value."""
+    """Like `values_at`, but also return the timestamp of each value."""
     found: list[Entry] = []
     left: list[int] = []
     for key in keys:
@@ -82,7 +82,10 @@ async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp
 async def _ask_for(
     coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[Entry], left: list[int]
 ) -> None:
-    """Fill in the values at these places. Copies get their read indexes while the other shards are called."""
+    """Fill in `found` at the indexes `left`.
+
+    Local copies fetch their read indexes while the other shards are called.
+    """
     may_prepare = True
     while left:
         wanted: dict[Shard, list[int]] = {}
@@ -114,7 +117,7 @@ async def _ask_for(
 
 
 async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:
-    """The values of keys in a transaction's view, in their order."""
+    """Return the values of `keys` as the transaction sees them, in order."""
     if not keys:
         return []
     timestamp = transaction.snapshot or await transaction.read_timestamp()

@@ -1,6 +1,6 @@
-"""Finds the row that a proposed row of ON CONFLICT meets, or else locks all its keys in the arbiter indexes.
+"""Finds the row that conflicts with a row proposed by ON CONFLICT, or else locks all its keys in the arbiter indexes.
 
-As in PostgreSQL, a proposal holds none of its keys while it waits, and none after it has met a row.
+As in PostgreSQL, a proposed row holds none of its keys while it waits, or after a conflict has been found.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ if TYPE_CHECKING:
 type Proposal = Mapping[bytes, Wish]
 """The keys of a proposed row in the arbiter indexes."""
 type Before = Sequence[tuple[bytes, HeldLock | None]]
-"""How a transaction held some keys before it proposed them."""
+"""The locks that a transaction held on some keys before it proposed them."""
 
 
 def held_before(transaction: Transaction, proposal: Proposal) -> Before:
-    """What `withdraw` needs."""
+    """Capture the current locks on the proposed keys, so that `withdraw` can restore them."""
     return [(key, transaction.locks.get(key)) for key in proposal]
 
 
 def withdraw(transaction: Transaction, before: Before) -> None:
-    """Give back the keys of a row that is not inserted."""
+    """Release the keys of a proposed row that will not be inserted."""
     for key, held in before:
         if key in transaction.locks and key not in transaction.writes.values:
             set_back(transaction, key, held)
 
 
 async def meet(transaction: Transaction, proposal: Proposal, strength: LockStrength) -> Locked | None:
-    """Return a key that has a row, which is then locked with `strength`. None: all keys are vacant, and locked."""
-    in_use = [key for key in proposal if transaction.row_locks.is_in_use(key)]  # beginning there saves a call
+    """Return the conflicting row, locked with `strength`. If there is none, lock all the keys and return None."""
+    in_use = [key for key in proposal if transaction.row_locks.is_in_use(key)]  # starting with these saves a call
     awaited = next(iter(in_use or proposal), None)
     before = held_before(transaction, proposal)
     while awaited is not None:
@@ -51,7 +51,7 @@ async def meet(transaction: Transaction, proposal: Proposal, strength: LockStren
 
 
 async def _first_in_use(transaction: Transaction, keys: Sequence[bytes]) -> bytes | None:
-    """Lock keys without waiting, up to the first that has a row or another holder."""
+    """Lock keys without waiting. Stop at the first one that has a row or another holder, and return it."""
     whole, policy = LockStrength.UPDATE, WaitPolicy.BLOCK
     for key in keys:
         at_once = try_lock_row(transaction, key, whole, policy)

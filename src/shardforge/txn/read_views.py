@@ -1,7 +1,7 @@
-"""Read views: parts of a statement that see other rows than the statement around them.
+"""Defines read views, which let part of a statement read at a different snapshot than the enclosing statement.
 
-A transaction's views are a stack. Entering one exchanges its snapshot with the transaction's, and leaving it exchanges
-them again. So a view keeps the snapshot that was allocated within it, and the pin goes with the snapshot.
+A transaction's views form a stack. Entering a view swaps its snapshot with the transaction's, and leaving it swaps them
+back. A view therefore keeps any snapshot that was allocated inside it, together with that snapshot's pin.
 """
 
 from __future__ import annotations
@@ -17,25 +17,28 @@ if TYPE_CHECKING:
 
 
 class ReadView:
-    """Another snapshot, such as that of a large object's descriptor. It is read within `with`, and has to be closed."""
+    """A separate snapshot, such as that of a large object descriptor.
+
+    Read inside `with`, and call `close` when done.
+    """
 
     def __init__(self, transaction: Transaction, snapshot: Timestamp | None) -> None:
         self.snapshot = snapshot
-        """Its own, or the outer one while it is entered. 0: none is allocated yet. None: it shares the outer one."""
+        """The view's own snapshot, or the outer one while it is entered. 0 if not yet allocated; None if shared."""
         self.outer: ReadView | None = None
         self.is_stable = False
-        """Whether the statements within it see what the statement around them sees."""
+        """Whether statements inside the view see the same rows as the enclosing statement."""
         self._transaction = transaction
         if snapshot:
             transaction.snapshots.pin(snapshot)
 
     def enter(self) -> None:
-        """Put it on top of the stack."""
+        """Push the view onto the transaction's stack."""
         self.outer, self._transaction.view = self._transaction.view, self
         self._exchange()
 
     def leave(self) -> None:
-        """Take it off the stack."""
+        """Pop the view from the transaction's stack."""
         self._transaction.view, self.outer = self.outer, None
         self._exchange()
 
@@ -50,14 +53,14 @@ class ReadView:
         self.leave()
 
     def close(self) -> None:
-        """Let old versions go."""
+        """Unpin the snapshot, so that old versions can be garbage collected."""
         if self.snapshot:
             self._transaction.snapshots.unpin(self.snapshot)
             self.snapshot = Timestamp(0)
 
 
 class BodyView(ReadView):
-    """The statements of one call of a function. Unless it is stable, each sees what was written before it."""
+    """The view of one function call. Unless the function is stable, each of its statements sees all earlier writes."""
 
     def __init__(self, transaction: Transaction, *, stable: bool) -> None:
         shares = stable or transaction.isolation is not Isolation.READ_COMMITTED
@@ -77,7 +80,7 @@ class BodyView(ReadView):
 
 
 class CursorView(ReadView):
-    """The rows that the running statement sees, whatever its transaction reads and writes later."""
+    """Preserves the rows that the current statement sees, regardless of the transaction's later reads and writes."""
 
     def __init__(self, transaction: Transaction) -> None:
         self._hidden: HiddenWrites | None = transaction.writes.open_view()
@@ -101,7 +104,10 @@ class CursorView(ReadView):
 
 
 class PresentView(ReadView):
-    """READ COMMITTED for one piece of work in a transaction of a higher level. COMMIT does not check these reads."""
+    """Runs part of a transaction at READ COMMITTED despite a higher isolation level.
+
+    COMMIT does not validate its reads.
+    """
 
     def __init__(self, transaction: Transaction) -> None:
         super().__init__(transaction, Timestamp(0))
@@ -114,6 +120,6 @@ class PresentView(ReadView):
 
     def leave(self) -> None:
         self._transaction.isolation, self._transaction.reads = self._isolation, self._reads
-        self.snapshot = self.snapshot or None  # a transaction that had not read yet goes on with this snapshot
+        self.snapshot = self.snapshot or None  # a transaction that had not read yet keeps this snapshot
         super().leave()
         self.close()

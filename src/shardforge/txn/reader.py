@@ -1,4 +1,7 @@
-"""The rows as a query sees them. Operators that only read know nothing else of a transaction."""
+"""Defines `Reader`, the interface through which queries read rows.
+
+Read-only operators use nothing else of a transaction.
+"""
 
 from __future__ import annotations
 
@@ -23,70 +26,77 @@ if TYPE_CHECKING:
 
 
 class Reader(ABC):
-    """Committed versions, under a session's own writes. It is a base class, because compiled code calls those fast."""
+    """Reads committed versions, overlaid with the session's own writes.
+
+    This is a base class rather than a protocol, because compiled code calls methods of a base class faster.
+    """
 
     def __init__(self, coordinator: Coordinator) -> None:
         self.coordinator = coordinator
         self.snapshot = Timestamp(0)
-        """The read timestamp; 0 until the next read allocates one."""
+        """The read timestamp, or 0 until the next read allocates one."""
         self.writes = WriteBuffer(coordinator.memory)
         self.streamed: Streamed | None = None
         """The writes that a large transaction has streamed to its shards."""
         self.reads: ReadSet | None = None
-        """What was read, where COMMIT has to check that."""
+        """The keys and spans that were read, if COMMIT has to validate them."""
         self.passes_gap: Callable[[Gap], None] | None = None
-        """The callback for missing rows, where it reads past damaged files."""
+        """If set, reads skip corrupt files and report each range of missing rows to this callback."""
         self.missing: Shard | None = None
-        """The last shard that a read had to wait for. A query that has declined can have its copy prepared."""
+        """The last shard that a read had to wait for.
+
+        After a query declines, the caller can prepare that shard's local copy.
+        """
 
     @abstractmethod
     async def read_timestamp(self) -> Timestamp:
-        """The snapshot, allocated now if there is none."""
+        """Return the snapshot, allocating one first if there is none."""
 
     @abstractmethod
     async def get(self, key: bytes) -> bytes | None:
-        """The value of `key`."""
+        """Return the value of `key`."""
 
     @abstractmethod
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values of `keys`, in their order."""
+        """Return the values of `keys`, in order."""
 
     def open_scan(
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
-        """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
+        """Open a scan of the spans that includes own writes. Rows that fail the remote filter may be omitted."""
         return SpanScan(self, self.coordinator, spans, most, reverse, remote_filter)
 
     def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> VersionReader | None:
-        """The replica on this machine that has the whole span at a timestamp, but for its pending commits."""
+        """Return the replica on this machine that has the whole span at a timestamp, except for pending commits."""
         shard, _, high = self.coordinator.router.part(start, end)
         return shard.reader(timestamp) if start < end == high else None
 
     async def spans_many(
         self, spans: list[Bounds], most: int, *, reverse: bool = False, remote_filter: RemoteFilter | None = None
     ) -> list[Head]:
-        """The first `most` rows of each span, and what is left of it."""
+        """Return the first `most` rows of each span, and the span's unread remainder."""
         return await heads(self.open_scan(spans, most, reverse=reverse, remote_filter=remote_filter))
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False, limit: int | None = None
     ) -> AsyncGenerator[Chunk]:
-        """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
+        """Iterate over [start, end) in chunks of (key, value), forwards or in reverse, including own writes."""
         return chunks_of(self.open_scan([(start, end)], limit or UNLIMITED, reverse=reverse), CHUNK_MIN)
 
     def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk]:
-        """Chunks of (key, value) of one span after the other."""
+        """Iterate over the spans one after another, in chunks of (key, value)."""
         return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
 
     def scan_index(self, keys: IndexKeys, start: bytes = b"") -> AsyncGenerator[Chunk]:
-        """Chunks of all entries of an index, from a key on. The primary index has the rows.
+        """Iterate over an index's entries in chunks, from `start` on. The primary index holds the rows.
 
-        Among tables with a shard key, it seeks from tenant to tenant, and so reads hardly any row of the others.
+        Tables with a shard key are interleaved by tenant. The scan seeks from tenant to tenant, so it reads very few
+        rows of other tables.
         """
         spans = [(max(start, low), high) for low, high in keys.whole() if start < high]
         scan, owns = self.open_scan(spans, reverse=False, remote_filter=filter_of_owner(keys)), keys.owner()
         return chunks_of(scan, CHUNK_MIN) if owns is None else own_chunks(scan, owns)
 
     def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int]:
-        """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""
+        """Count the rows in the spans, yielding partial counts. The span bounds must be key prefixes."""
         return count_spans(self, self.coordinator, spans)

@@ -1,4 +1,8 @@
-"""A process's answers to reclaims: which of its transactions live, and which locks they hold in a shard."""
+"""Answers lock reclaims, in which a shard's leader asks each process which locks its transactions hold there.
+
+A new leader rebuilds its lock table from these responses (rule R6). Leaders also ask which transactions are still
+alive.
+"""
 
 from __future__ import annotations
 
@@ -14,25 +18,25 @@ from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 
 KEYS_A_PAGE: Final = limits.declare(__name__, "KEYS_A_PAGE", 4_000, small=2)
-"""This many locks are looked at for one answer."""
+"""Number of locks to examine for one response."""
 
 
 class ReclaimedLocks:
-    """Tells leaders which of this process's transactions live, and which locks they hold."""
+    """Reports to leaders which of this process's transactions are alive, and which locks they hold."""
 
     def __init__(self, incarnation: int, live: dict[TxnId, Transaction], lone: Container[TxnId]) -> None:
         self._incarnation = incarnation
         self._live = live
         self._lone = lone
         self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
-        """The tenure that each shard's reclaim is for, and the keys that are left to look at."""
+        """For each shard with a reclaim in progress, the leader's tenure and the keys that remain to be examined."""
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
-        """Those of the transactions that have not ended."""
+        """Return those of `txns` that have not ended."""
         return [txn for txn in txns if txn in self._live or txn in self._lone]
 
     def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
-        """A page of the locks in a shard, and whether more follow. None is granted there between two pages."""
+        """Return one page of the locks in a shard, and whether more follow. The shard grants no locks between pages."""
         if incarnation != self._incarnation:
             return [], False
         shard, span = location.descriptor.id, location.descriptor.span
@@ -62,4 +66,4 @@ class ReclaimedLocks:
                     for first in range(0, len(keys), KEYS_A_PAGE):
                         yield transaction, keys[first : first + KEYS_A_PAGE]
                 if transaction.row_locks.spans is not None or not transaction.locks:
-                    yield transaction, []  # its spans come last, so they hold what it has given back between two pages
+                    yield transaction, []  # spans come last, so they cover locks escalated between pages

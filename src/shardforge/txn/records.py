@@ -1,7 +1,7 @@
-"""A process removes the records of its commits once no intent refers to them (rule R5).
+"""Removes the commit records of this process's transactions once no intent refers to them (rule R5).
 
-It does so for many at once, so that a commit costs no message and no entry for it. The leaders remove what a process
-leaves when it ends (`shard.leader.orphans`).
+Records are removed in batches, so that removal costs a commit no extra message or log entry. If the process exits
+first, the leaders remove its remaining records (`shard.leader.orphans`).
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from shardforge.shard.leader.orphans import pending_in
 
 SECONDS: Final = 10.0
 RECORDS_MAX: Final = limits.declare(__name__, "RECORDS_MAX", 2_000, small=4)
-"""This many records are removed without waiting for their time."""
+"""Once this many records have accumulated, they are removed without waiting for the interval."""
 RECORDS_A_CALL: Final = limits.declare(__name__, "RECORDS_A_CALL", 500, small=2)
 
 
 class SpentRecords:
-    """The records of one process's transactions that have ended."""
+    """The commit records of this process's finished transactions that have not been removed yet."""
 
     def __init__(self, client: ShardClient) -> None:
         self._client = client
         self._anchors: dict[TxnId, bytes] = {}
         self._shards: dict[Shard, None] = {}
-        """Where these transactions may still have intents."""
+        """The shards in which these transactions may still have intents."""
         self._due = Signal()
 
     def add(self, txn: TxnId, anchor: bytes, shards: Iterable[Shard]) -> None:
-        """A transaction has a record, and has had intents in these shards."""
+        """Schedule a transaction's record for removal. `shards` are the shards in which it wrote intents."""
         self._anchors[txn] = anchor
         for shard in shards:
             self._shards[shard] = None
@@ -43,11 +43,11 @@ class SpentRecords:
             self._due.send()
 
     def job(self) -> Job:
-        """The job that removes records."""
+        """Return the background job that removes records."""
         return Job("commit records", Lifetime.INCARNATION, self.remove, partial(self._due.wait, SECONDS))
 
     async def remove(self) -> None:
-        """Remove those that can go now. Raises 57P03."""
+        """Remove the records that no intent refers to any more. Raises 57P03."""
         anchors, shards = self._anchors, self._shards
         self._anchors, self._shards = {}, {}
         try:

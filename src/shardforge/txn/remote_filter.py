@@ -1,8 +1,8 @@
-"""A remote filter tells remote shards which rows a scan will throw away, so that they need not send them.
+"""Defines remote filters, which push a scan's predicate down to remote shards so that they send fewer rows.
 
-A transaction does not know what a row is: to it a remote filter is bytes, which a node with a replica understands. What
-does not pass may be left out of a scan, and need not be: shards that are led here, own writes and what is committed but
-not yet resolved come as they are. So a scan with a remote filter is for a reader who looks at all that comes.
+The transaction layer cannot decode rows, so it treats a filter as opaque bytes that the node with the replica
+interprets. Filtering is best-effort: rows from locally led shards, the transaction's own writes, and committed but
+unresolved intents are returned unfiltered. The caller must therefore still evaluate the predicate on every row.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.storage.version_scan import Onward
 
 
 class RemoteFilter:
-    """A scan's filter, which `make` encodes when a remote shard is first read. Empty bytes let all rows pass."""
+    """A scan's filter, encoded by `make` when a remote shard is first read. Empty bytes match all rows."""
 
     __slots__ = ("_data", "_make", "on_filtered", "onward")
 
@@ -23,15 +23,15 @@ class RemoteFilter:
         self, make: Callable[[], bytes], onward: Onward | None = None, on_filtered: Callable[[int], None] | None = None
     ) -> None:
         self.on_filtered = on_filtered
-        """Gets the number of rows that a shard has read and left out, when the scan takes that shard's answer."""
+        """Called with the number of rows that a shard filtered out, when the scan consumes its response."""
         self.onward = onward
-        """Where tables lie between each other: by this, a replica on this machine seeks past the other tables."""
+        """For interleaved tables, the function that a replica on this machine uses to seek past other tables' keys."""
         self._make = make
         self._data: bytes | None = None
 
     @property
     def data(self) -> bytes:
-        """The bytes."""
+        """The encoded filter."""
         if self._data is None:
             self._data = self._make()
         return self._data
@@ -50,6 +50,6 @@ class IndexKeys(Protocol):
 
 
 def filter_of_owner(keys: IndexKeys) -> RemoteFilter | None:
-    """The filter that leaves out the other tables in the `whole` spans of an index; None if there are none."""
+    """Return a filter that omits other tables' keys from the `whole` spans of an index, or None if there are none."""
     onward = keys.onward()
     return None if onward is None else RemoteFilter(keys.owner_filter, onward)

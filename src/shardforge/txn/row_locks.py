@@ -1,9 +1,16 @@
-"""A transaction's locks at the leaders of its shards: taking them, giving them back, and knowing where they are.
+"""Acquires and releases a transaction's row locks at the shard leaders, and tracks which shards hold them.
 
-Many rows of remote shards are locked in one round trip, *ahead* of their turn. They go back before the transaction
-waits for another row, or two statements that lock the same rows in the same order could deadlock.
-The versions of locked rows are remembered, so that asking for such a row again takes no call.
-Invariant: a lock is noted only while its handle is not retired, so a reclaim hears of all that count (rule R6).
+Many rows of remote shards can be locked in one round trip, *ahead* of the point at which the statement needs them. Such
+locks are released before the transaction waits for another row. Otherwise two statements that lock the same rows in the
+same order could deadlock. The versions of locked rows are cached, so that locking such a row again needs no call.
+
+A *lock epoch* is the timestamp that identifies the lock reclaim under which a lock was granted. COMMIT uses it to
+detect lost locks (rule R4). A `Shard` handle is *retired* when its leader's tenure ends. Each lock request carries a
+sequence number, its *step*, so that a leader can reject a delayed request. A `Wish` is a lock request whose strength
+depends on whether the key has a row.
+
+Invariant: a lock is recorded only while its shard's handle is not retired, so a lock reclaim reports every lock that
+the transaction relies on (rule R6).
 """
 
 from __future__ import annotations
@@ -50,11 +57,11 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 FREED_SECONDS: Final = 0.2
-"""How long a client waits for a leader to free a few locks. The call goes on afterwards."""
+"""How long a client waits for a leader to release a few locks. The call continues after this timeout."""
 KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 256, small=3)
-"""The newest versions of this many keys are read together, in a millisecond or two."""
+"""Number of keys whose newest versions are read in one batch, which takes a millisecond or two."""
 VERSIONS_BYTES_MAX: Final = limits.declare(__name__, "VERSIONS_BYTES_MAX", 512 * 1024, small=400)
-"""A transaction forgets the versions of its locked rows when they take more memory than this."""
+"""A transaction drops its cached versions of locked rows when they exceed this size."""
 _VERSION_OVERHEAD: Final = 120
 
 type Part = tuple[Wish, list[bytes]]
@@ -64,25 +71,25 @@ type SpanKind = tuple[LockStrength, bool]
 
 
 class Serial(NamedTuple):
-    """A primary key that a sequence gives: the shard where its new rows go, and its description for `LockNext`."""
+    """A primary key from a sequence: the shard that receives new rows, and the request data for `LockNext`."""
 
     shard: Shard
     data: bytes
 
 
 class _Ahead:
-    """A leader's answer for a row that was asked for before its turn."""
+    """A leader's response for a row whose lock was requested ahead."""
 
     def __init__(self, shard: Shard, strength: LockStrength, row: Offered) -> None:
         self.shard = shard
         self.strength = strength
         self.newest: Entry | None = row[1] if row is not None and row[0] else None
-        """The version of a row that is locked."""
+        """The row's version, if the lock was granted."""
         self.met: Entry | None = row[1] if row is not None and not row[0] and row[1][1] is not None else None
-        """The version of a row that a proposal has only read."""
+        """The row's version, if ON CONFLICT only read the row without locking it."""
         self.is_known = row is not None
         self.refused = row is not None and not row[0] and self.met is None
-        """Whether another transaction holds it."""
+        """Whether another transaction holds the row."""
 
 
 class RowLocks:
@@ -91,53 +98,53 @@ class RowLocks:
     def __init__(self, coordinator: Coordinator, txn: TxnId) -> None:
         self.held: KeyTable[HeldLock] = KeyTable()
         self.spans: dict[SpanKind, KeySpans] | None = None
-        """They hold the rows that `held` has forgotten (`escalation`)."""
+        """Span locks, which cover the rows that escalation has removed from `held` (`escalation`)."""
         self.claims: ClaimIndex | None = None
         """The claims among `held`. It is None until the transaction needs a guard (`claims`)."""
         self.unescalated = 0
-        """The number of locks that stayed in `held` at the last escalation."""
+        """The number of locks that remained in `held` after the last escalation."""
         self.shards: dict[Shard, Timestamp] = {}
-        """The shards that know of the transaction, each with the reclaim of its oldest lock there, or NO_LOCKS."""
+        """The shards that know of the transaction, each with the lock epoch of its oldest lock there, or NO_LOCKS."""
         self.abandoned = False
-        """Whether a call was given up, and may yet arrive."""
+        """Whether a call was abandoned and may still reach its leader."""
         self._coordinator = coordinator
         self._txn = txn
         self._step = 0
         self._ahead: dict[bytes, _Ahead] | None = None
         self.keeps_ahead = False
-        """Whether the rows that are locked ahead outlast the statement, because the next statements need them."""
+        """Whether locks taken ahead outlive the statement, because the following statements need them."""
         self._withdrawn = 0
-        """The step of the last `LockEach` that was given up."""
+        """The step of the last abandoned `LockEach`."""
         self.ahead_max = LOCKS_A_TURN
-        """It asks for fewer rows ahead once it has had to give some back."""
+        """Maximum number of rows to lock ahead. It is lowered once the transaction has had to release such locks."""
         self.referenced: set[bytes] | None = None
-        """Some of the keys in `held` that have a committed row, which nobody else can delete."""
+        """A subset of the keys in `held` that have a committed row, which no other transaction can delete."""
         self._returned: dict[Shard, Returned] | None = None
-        """What is to be given back."""
+        """The queued releases and downgrades for each shard."""
         self.returning: asyncio.Task[None] | None = None
-        """The task that sends it."""
+        """The task that sends the queued releases."""
         self._versions: dict[bytes, Entry] | None = None
-        """The newest versions of rows that calls have locked so strongly that nobody else can change them."""
+        """Cached newest versions of rows that calls have locked strongly enough to exclude other writers."""
         self._versions_bytes = 0
         self.last_record: HeldLock | None = None
-        """The value that was last put into `held`. Rows with the same strength and version share it, to save memory."""
+        """The value most recently stored in `held`. Rows with the same strength and version share it to save memory."""
         self.last_by_key: tuple[bytes, HeldLock | None] | None = None
-        """The row that a change by key has locked last, and its lock before that.
+        """The row most recently locked by a change by primary key, and its previous lock.
 
-        A fast path that declines leaves its lock to the operator, which may have to give it back.
+        A fast path that declines passes its lock on to the general path's operator, which may have to release it.
         """
 
-    # ---- where it is known -----------------------------------------------------------------------
+    # ---- shards that know of the transaction -----------------------------------------------------
 
     def enter(self, transaction: Transaction, shard: Shard, lock_epoch: Timestamp = NO_LOCKS) -> None:
-        """A shard is about to hear of the transaction, or has granted it something under a reclaim."""
+        """Record that a shard is about to learn of the transaction, or has granted it a lock in `lock_epoch`."""
         known = self.shards.get(shard)
         if known is None or lock_epoch < known:
             self.shards[shard] = lock_epoch
             self._coordinator.live[self._txn] = transaction
 
     def present(self) -> dict[Shard, Timestamp]:
-        """`shards`, in which retired handles have given way to those of their keys."""
+        """Return `shards`, after replacing each retired handle with the current handles for its key range."""
         for shard in self.shards:
             if shard.retired:
                 self.shards = current_shards(self._coordinator.router, self.shards)
@@ -145,7 +152,7 @@ class RowLocks:
         return self.shards
 
     def lock_epoch_in(self, span: Span) -> Timestamp:
-        """The reclaim of its oldest lock in a span."""
+        """Return the lock epoch of the transaction's oldest lock in a span."""
         lock_epochs = [
             lock_epoch
             for shard, lock_epoch in self.shards.items()
@@ -154,17 +161,17 @@ class RowLocks:
         return min(lock_epochs, default=NO_LOCKS)
 
     def spans_in(self, span: Span) -> list[SpanLock]:
-        """Its locks on spans in a shard."""
+        """Return the transaction's span locks that lie within a shard's span."""
         found = [SpanLock(kind[0], kind[1], spans.within(*span.bounds)) for kind, spans in (self.spans or {}).items()]
         return [lock for lock in found if lock.bounds]
 
     @property
     def holds_any(self) -> bool:
-        """Whether it has a lock to lose."""
+        """Whether the transaction holds any row lock or span lock."""
         return len(self.held) > 0 or self.spans is not None
 
     async def check(self) -> None:
-        """Raise 40001 unless the locks have stood until now (rule R4). Raises 57P03."""
+        """Raise 40001 if the transaction has lost any of its locks (rule R4). Raises 57P03."""
         answers: Sequence[object] = [None]
         while None in answers:
             lock_epochs = [
@@ -175,14 +182,14 @@ class RowLocks:
             )
 
     def next_step(self) -> int:
-        """The number of its next call."""
+        """Allocate the sequence number for the transaction's next call."""
         self._step += 1
         return self._step
 
-    # ---- taking ----------------------------------------------------------------------------------
+    # ---- acquiring -------------------------------------------------------------------------------
 
     def try_enter(self, transaction: Transaction, shard: Shard) -> bool:
-        """Enter a shard whose leader is in this process, if that can lock without a call."""
+        """`enter` a shard if its leader is in this process and can lock without a call. Return whether it did."""
         lock_epoch = None if shard.local is None or self._returned else shard.local.lock_epoch
         if lock_epoch is not None:
             self.enter(transaction, shard, lock_epoch)
@@ -191,10 +198,10 @@ class RowLocks:
     async def take(
         self, transaction: Transaction, key: bytes, strength: LockStrength, wait: LockWaitPolicy
     ) -> tuple[bool, Entry]:
-        """Ask for one row: whether it is locked, and its version. The caller notes it before anybody else runs."""
+        """Request one row lock. Return whether it was granted, and the row's version. Record it before yielding."""
         if self._ahead is not None:
             ahead = self._ahead.pop(key, None)
-            if ahead is not None and ahead.newest is not None:  # it is locked with another strength
+            if ahead is not None and ahead.newest is not None:  # it was locked ahead with a different strength
                 self.restore(key)
             if wait is not LockWaitPolicy.NEVER:
                 self.ahead_max = KEYS_A_CALL
@@ -202,11 +209,12 @@ class RowLocks:
             elif ahead is not None and ahead.refused and ahead.strength <= strength:
                 return False, ABSENT
             elif ahead is not None and not ahead.is_known:
-                # The commit that hid this row may have hidden many. They are asked for together again after it.
+                # The pending commit that blocked this row may have blocked many. Request them again in one batch
+                # afterwards.
                 self.ahead_max = KEYS_A_CALL
                 self._ahead = {other: one for other, one in self._ahead.items() if one.is_known}
         if self.returning is not None and wait is not LockWaitPolicy.NEVER:
-            await self.wait_until_freed()  # a lock on its way back would look like a part of a deadlock
+            await self.wait_until_freed()  # a lock that is still being released could cause a false deadlock
         while True:
             shard = self._coordinator.router.shard_of(key)
             if self._returned:
@@ -224,13 +232,13 @@ class RowLocks:
 
     @property
     def is_plain(self) -> bool:
-        """Whether a `request` may be made right away: nothing is locked ahead, or waits to be given back."""
+        """Whether `request` can be used immediately, because no lock was taken ahead and no release is queued."""
         return self._ahead is None and not self._returned
 
     def request(
         self, transaction: Transaction, shard: Shard, key: bytes, strength: LockStrength, wait: LockWaitPolicy
     ) -> LockRow:
-        """The call for one row, which is about to be made. `accept`, `withdraw` or another request follows."""
+        """Build the call that locks one row. Follow it with `accept`, `withdraw` or another `request`."""
         self.enter(transaction, shard)
         transaction.waits_at = shard.node
         timeout_ms = transaction.lock_timeout_ms
@@ -239,7 +247,7 @@ class RowLocks:
     def accept(
         self, transaction: Transaction, shard: Shard, key: bytes, strength: LockStrength, granted: Granted
     ) -> tuple[bool, Entry] | None:
-        """What `take` returns for an answer. None: the next leader has to be asked (rule R6)."""
+        """Convert a response into the result of `take`. Return None to retry at the next leader (rule R6)."""
         transaction.waits_at = NodeId(0)
         row = None if shard.retired else granted.rows[0]
         if row is not None and row[0]:
@@ -248,7 +256,7 @@ class RowLocks:
         return row
 
     def remember(self, key: bytes, strength: LockStrength, newest: Entry) -> None:
-        """Keep the version of a row that a call has locked, unless others can still change it."""
+        """Cache the version of a row that a call has locked, unless other transactions can still change it."""
         if strength is not LockStrength.KEY_SHARE:
             size = _VERSION_OVERHEAD + len(newest[1] or b"")
             self._versions_bytes += size
@@ -257,25 +265,25 @@ class RowLocks:
             self._versions[key] = newest
 
     def remembered(self, key: bytes) -> Entry | None:
-        """The newest committed version of a row that a call has locked, if it is still remembered."""
+        """Return the cached newest committed version of a row that a call has locked, or None."""
         return None if self._versions is None else self._versions.get(key)
 
     def withdraw(self, transaction: Transaction, shard: Shard, keys: Sequence[bytes]) -> None:
-        """A call has failed or was cancelled. The leader may have granted it all the same."""
+        """Release the keys of a failed or cancelled call, which the leader may have granted anyway."""
         transaction.waits_at = NodeId(0)
         self.abandoned |= shard.local is None
         for key in keys:
             self.restore(key)
 
-    # ---- ahead of their turn ---------------------------------------------------------------------
+    # ---- locking ahead ---------------------------------------------------------------------------
 
     async def take_ahead(
         self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None
     ) -> int | None:
-        """Lock those of the rows that remote leaders give at once, in one round trip. `drop_ahead` has to follow.
+        """Lock, in one round trip, those rows that remote leaders can grant immediately. `drop_ahead` must follow.
 
-        Rows that entries name in other shards take a second round trip.
-        With `serial` it also locks the key of a sequence's next value, and returns that value if it got one.
+        If index entries point to rows in other shards, those rows take a second round trip. With `serial`, this also
+        locks the key of a sequence's next value, and returns that value if one was allocated.
         """
         value = await self._ask_ahead(transaction, rows, serial)
         named: dict[bytes, Wish] = {}
@@ -295,13 +303,13 @@ class RowLocks:
     async def _ask_ahead(
         self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None
     ) -> int | None:
-        """One round trip of `take_ahead`."""
+        """Make one round trip of `take_ahead`."""
         portions = self._portions(rows)
         for shard in [portion[0] for portion in portions] + ([] if serial is None else [serial.shard]):
             self.enter(transaction, shard)
             if self._returned:
                 await self._return_to(shard)
-        txn, step = self._txn, self.next_step()  # one step for all calls, since they may overtake each other
+        txn, step = self._txn, self.next_step()  # one step for all calls, since they may be reordered
         calls: list[tuple[Shard, Call[GrantedEach | NextLocked]]] = [
             (shard, LockEach(txn, step, parts)) for shard, parts in portions
         ]
@@ -325,7 +333,7 @@ class RowLocks:
         return allocated.value
 
     def _portions(self, rows: Mapping[bytes, Wish]) -> list[tuple[Shard, list[Part]]]:
-        """The remote rows that were not asked for yet, divided into calls."""
+        """Divide the remote rows that have not been requested yet into calls."""
         wanted: dict[Shard, dict[Wish, list[bytes]]] = {}
         for key, wish in rows.items():
             shard = self._coordinator.router.shard_of(key)
@@ -357,7 +365,7 @@ class RowLocks:
             self._note_row(key, _Ahead(shard, strength, row))
 
     def _note_row(self, key: bytes, ahead: _Ahead) -> None:
-        """A row may come twice, as a named one or with a sequence's value. The leader holds the stronger lock then."""
+        """Record a response. A row can also come through an entry or a sequence, and the stronger lock then wins."""
         if self._ahead is None:
             self._ahead = {}
         known = self._ahead.get(key)
@@ -366,20 +374,23 @@ class RowLocks:
 
     @property
     def has_ahead(self) -> bool:
-        """Whether the answers of `take_ahead` still count."""
+        """Whether there are responses from `take_ahead` that are still valid."""
         return self._ahead is not None
 
     def is_ahead(self, key: bytes) -> bool:
-        """Whether a row was asked for, and its turn has not come."""
+        """Whether a row was requested ahead and its response has not been consumed yet."""
         return self._ahead is not None and key in self._ahead
 
     def is_in_use(self, key: bytes) -> bool:
-        """Whether a key that was asked for ahead has a row, or another holder."""
+        """Whether a key that was requested ahead has a row or is held by another transaction."""
         ahead = None if self._ahead is None else self._ahead.get(key)
         return ahead is not None and (ahead.newest is None or ahead.newest[1] is not None)
 
     def from_ahead(self, key: bytes, strength: LockStrength) -> Entry | None:
-        """The version of a row that is locked ahead with this strength. The caller notes it now."""
+        """Consume and return the version of a row that was locked ahead with this strength.
+
+        The caller records the lock.
+        """
         rows = self._ahead
         if rows is None or key not in rows or rows[key].newest is None or rows[key].strength is not strength:
             return None
@@ -390,12 +401,12 @@ class RowLocks:
         return ahead.newest
 
     def met_ahead(self, key: bytes) -> Entry | None:
-        """The version of a row that a proposal has met and not locked. It is given only once."""
+        """Consume and return the version of a conflicting row that ON CONFLICT read ahead without locking it."""
         rows = self._ahead
         return None if rows is None or key not in rows or rows[key].met is None else rows.pop(key).met
 
     def drop_ahead(self) -> None:
-        """Give back what is locked ahead, unless it is kept for the next statements."""
+        """Release the locks that were taken ahead, unless they are kept for the following statements."""
         rows = self._ahead
         if rows is not None and not self.keeps_ahead:
             self._ahead = None
@@ -404,14 +415,17 @@ class RowLocks:
                     self.restore(key)
 
     def end_series(self) -> None:
-        """Give back what is locked ahead, also for the next statements."""
+        """Release the locks that were taken ahead, including those kept for the following statements."""
         self.keeps_ahead = False
         self.drop_ahead()
 
-    # ---- giving back -----------------------------------------------------------------------------
+    # ---- releasing -------------------------------------------------------------------------------
 
     def restore(self, key: bytes) -> None:
-        """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
+        """Downgrade or release the leader's lock on a row to match `held`.
+
+        A remote leader is notified asynchronously.
+        """
         held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
         self.last_by_key = None
         if self._versions:
@@ -431,19 +445,19 @@ class RowLocks:
         self._returned.setdefault(shard, []).append((key, kept))
 
     async def wait_until_freed(self) -> None:
-        """Wait until what was given back is free, so that others do not meet it after the client's answer."""
+        """Wait until the leaders have freed the released locks, so that none outlasts the client's response."""
         returning, self.returning = self.returning, None
         if returning is not None and not returning.done():
             await ended(returning, FREED_SECONDS)
 
     async def _return_after(self, earlier: asyncio.Task[None] | None) -> None:
-        """Let an earlier `Unlock` arrive first. The leader would refuse it if a later one had overtaken it."""
+        """Let an earlier `Unlock` arrive first, because the leader would reject it if a later one overtook it."""
         if earlier is not None and not earlier.done():
             await ended(earlier, FREED_SECONDS)
         await self.returned()
 
     async def returned(self) -> None:
-        """Send what is to be given back. A lock whose message fails stays until the transaction ends."""
+        """Send the queued releases. If a message fails, its locks are held until the transaction ends."""
         while self._returned:
             await self._return_to(next(iter(self._returned)))
 
@@ -453,16 +467,16 @@ class RowLocks:
             if len(rows) > LOCKS_A_TURN:
                 self._returned[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
             txn, step, withdrawn = self._txn, self.next_step(), self._withdrawn
-            with suppress(DatabaseError):  # a later leader has not been told of them anyway
+            with suppress(DatabaseError):  # these locks were not reported to any later leader anyway
                 await shard.ask(Withdraw(txn, step, rows, withdrawn) if withdrawn else Unlock(txn, step, rows))
 
     def close(self) -> None:
-        """The transaction is over, and `Finish` gives everything back."""
+        """Discard the queues and caches when the transaction ends. `Finish` releases all its locks."""
         self._returned = self._ahead = self._versions = None
 
 
 def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:
-    """Have the newest versions of many keys at hand, in the shards that are led here."""
+    """Prefetch the newest versions of many keys, in the shards that this process leads."""
     wanted: dict[Shard, list[bytes]] = {}
     for key in keys:
         wanted.setdefault(router.shard_of(key), []).append(key)
@@ -472,7 +486,7 @@ def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:
 
 
 def current_shards(router: Router[Shard], lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:
-    """The present handles of the keys of these, each with the oldest reclaim of those that it overlaps."""
+    """Map shard handles to the current handles for their keys, each with the oldest lock epoch that it overlaps."""
     found: dict[Shard, Timestamp] = {}
     for old, lock_epoch in lock_epochs.items():
         for shard, _, _ in router.shards_of(old.descriptor.span.start, old.descriptor.span.end):

@@ -1,4 +1,4 @@
-"""How transactions ask for rows, and what they know of those that they have locked. PURE."""
+"""Defines isolation levels, lock wait policies, and a transaction's records of locked and read rows. PURE."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ class Isolation(enum.Enum):
 
 
 class WaitPolicy(enum.Enum):
-    """The way to treat a row that another transaction has locked."""
+    """How a lock request treats a row that another transaction has locked, and a key that has no row."""
 
     BLOCK = "wait"
     ERROR = "nowait"
     SKIP = "skip locked"
     PROPOSE = "propose"
-    """The key is for a row to come: see `conditional_locks`."""
+    """The key belongs to a row proposed by ON CONFLICT; see `conditional_locks`."""
     NEW = "new"
-    """The key is for a new row. A row that has it is given also where REPEATABLE READ does not see it."""
+    """The key is for a new row. An existing row is returned even if the REPEATABLE READ snapshot does not see it."""
     LEAVING = "leaving"
-    """Like BLOCK, for a key that a locked row gives up. It may be newer than the snapshot, if its index is."""
+    """Like BLOCK, for an index key that a locked row gives up. It may be newer than the snapshot if its index is."""
     EXISTING = "existing"
-    """Like FOUND, for a change by key. Above READ COMMITTED, the snapshot says whether there is a row."""
+    """Like FOUND, for a change by primary key. Above READ COMMITTED, the snapshot determines whether there is a row."""
     FOUND = "found"
     """Like BLOCK, but a key without a row is neither locked nor waited for."""
     REQUIRED = "required"
-    """Like FOUND, but no key is locked after one without a row."""
+    """Like FOUND, but locking stops at the first key without a row."""
 
 
 class Locked:
-    """A row after `Transaction.lock`: the newest value, own writes included."""
+    """The result of `Transaction.lock` for one row, with its newest value or the transaction's own write."""
 
     __slots__ = ("changed", "granted", "key", "value")
 
@@ -49,7 +49,7 @@ class Locked:
         self.granted = granted
         self.value = value
         self.changed = changed
-        """Whether another transaction has committed it after the statement's snapshot."""
+        """Whether another transaction committed a change to the row after the statement's snapshot."""
 
 
 class HeldLock(NamedTuple):
@@ -57,11 +57,11 @@ class HeldLock(NamedTuple):
 
     strength: LockStrength
     version: Timestamp
-    """The row's newest version when the lock was granted; 0: the key had no row."""
+    """The row's newest version when the lock was granted, or 0 if the key had no row."""
 
 
 class ReadSet:
-    """Keys and spans that were read. A span's bounds grow as its scan goes on."""
+    """The keys and spans that a transaction has read. A span's bounds grow as its scan advances."""
 
     __slots__ = ("keys", "spans")
 
@@ -70,14 +70,14 @@ class ReadSet:
         self.spans: list[list[bytes]] = []
 
     def forget_keys(self) -> None:
-        """Let spans stand for the keys. A change between two of them counts as a conflict from now on. It yields."""
+        """Replace the keys with covering spans. A change between two keys then counts as a conflict too. May yield."""
         spans = KeySpans()
         spans.add(self.keys)
         self.spans += [[start, end] for start, end in spans.bounds]
         self.keys.clear()
 
     def open_span(self, start: bytes, end: bytes, *, reverse: bool) -> list[bytes]:
-        """A span of which nothing has been read yet."""
+        """Add an empty span at the starting point of a scan, and return it for the scan to extend."""
         span = [end, end] if reverse else [start, start]
         self.spans.append(span)
         return span

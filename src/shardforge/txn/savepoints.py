@@ -1,4 +1,4 @@
-"""The savepoints of one transaction: positions in its undo log of writes, and in its log of locks."""
+"""Tracks a transaction's savepoints, as positions in its undo log of writes and in its log of locks."""
 
 from __future__ import annotations
 
@@ -13,33 +13,39 @@ from shardforge.txn.rows import HeldLock
 
 @final
 class Savepoints:
-    """A savepoint is its number here. The *depth* of a write or a lock is the number of savepoints before it."""
+    """Savepoints are identified by their index.
+
+    The *depth* of a write or lock is the number of savepoints before it.
+    """
 
     def __init__(self) -> None:
         self.writes: list[int] = []
-        """The position of each in the `UndoLog`."""
+        """Each savepoint's position in the `UndoLog`."""
         self.locks: list[int] = []
-        """The position of each in `lock_log`."""
+        """Each savepoint's position in `lock_log`."""
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
-        """The locks taken since the first savepoint, each with the one that the row had before."""
+        """The locks taken since the first savepoint, each with the row's previous lock."""
         self.locked_earlier: KeyTable[None] = KeyTable()
-        """Streamed keys with a savepoint between their lock and their first write. No intent can stand for the lock."""
+        """Streamed keys with a savepoint between their lock and their first write.
+
+        An intent cannot replace such a lock.
+        """
 
     def add(self, position: int) -> int:
-        """Set a savepoint at a position of the undo log."""
+        """Add a savepoint at a position of the undo log, and return its index."""
         self.writes.append(position)
         self.locks.append(len(self.lock_log))
         return len(self.writes) - 1
 
     def keep(self, count: int) -> None:
-        """Forget all but the first savepoints."""
+        """Discard all but the first `count` savepoints."""
         del self.writes[count:]
         del self.locks[count:]
         if not count:
             free_later(self.lock_log)
 
     def note_first_writes(self, positions: KeyTable[int]) -> None:
-        """Find the keys of `locked_earlier` among locked ones, by the positions of their first writes. It yields."""
+        """Add to `locked_earlier`, given the undo log position of each locked key's first write. May yield."""
         for place, (key, before) in enumerate(each(self.lock_log)):
             position = positions.pop(key)
             depth = bisect_right(self.locks, place) if before is None else 0
@@ -48,7 +54,10 @@ class Savepoints:
         self.locked_earlier.set_all(each(positions), None)  # they were locked before the first savepoint
 
     def forget_locks(self, held: KeyTable[HeldLock]) -> None:
-        """Forget all locks but these, because spans hold the others until the transaction ends. It yields."""
+        """Drop the log entries of locks not in `held`, which span locks now cover until the transaction ends.
+
+        May yield.
+        """
         log: list[tuple[bytes, HeldLock | None]] = Pile()
         earlier: KeyTable[None] = KeyTable()
         locks: list[int] = []

@@ -1,4 +1,4 @@
-"""The interface of a transaction's scans, and the first rows of many spans at once."""
+"""Defines the interface of a transaction's scans, and `heads`, which reads the first rows of many spans at once."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ type Chunk = list[tuple[bytes, bytes]]
 
 UNLIMITED: Final = 1 << 50
 HEADS_BYTES: Final = limits.declare(__name__, "HEADS_BYTES", 16 << 20, small=400)
-"""No further span is read for `heads` after this many bytes."""
+"""`heads` stops reading once it has collected this many bytes."""
 
 
 class Scan(ABC):
-    """The rows of one span after the other, each in key order or against it, and `most` of each at most.
+    """Reads spans one after another, each in forward or reverse key order, and at most `most` rows of each.
 
-    Once it has been asked for rows, it has to be closed.
+    A scan must be closed once `next` has been called.
     """
 
     def __init__(self, spans: list[Bounds], most: int, reverse: bool) -> None:
@@ -29,24 +29,24 @@ class Scan(ABC):
         self.most = most
         self.reverse = reverse
         self.numbers: list[int] = []
-        """For each pair of the last chunk, the place of its span."""
+        """For each pair in the last chunk, the index of its span."""
 
     @abstractmethod
     async def next(self, goal: int) -> Chunk | None:
-        """About `goal` pairs of key and value, at least one; None at the end."""
+        """Return about `goal` key-value pairs, and at least one. Return None at the end."""
 
     @abstractmethod
     def close(self) -> None:
-        """Give back what it holds."""
+        """Release the scan's resources."""
 
     def behind(self, number: int, key: bytes) -> Bounds:
-        """The part of a span that comes after a key."""
+        """Return the part of span `number` that follows `key` in scan order."""
         start, end = self.spans[number]
         return (start, key) if self.reverse else (key + b"\x00", end)
 
 
 class Head:
-    """The first pairs of a span, and the part of it that may have more; None: there are no more."""
+    """The first pairs of a span. `rest` is the part that may have more, or None if the span is exhausted."""
 
     def __init__(self) -> None:
         self.pairs: Chunk = []
@@ -54,7 +54,7 @@ class Head:
 
 
 async def heads(scan: Scan) -> list[Head]:
-    """All that a scan gives, by span. Where rows are large, spans are left for later, but never the first one."""
+    """Read a whole scan, grouped by span. If rows are large, later spans are left unread, but never the first."""
     found = [Head() for _ in scan.spans]
     size, cut = 0, len(found)
     try:

@@ -1,6 +1,7 @@
-"""Tracks the timestamps that are still being read at, which the collection of old versions must respect.
+"""Tracks the read timestamps that are in use, so that garbage collection retains the versions they need.
 
-A pin is counted, so that a transaction and its open scans may hold the same one.
+Pins are reference-counted, so a transaction and its open scans can pin the same timestamp.
+
 PURE.
 """
 
@@ -18,11 +19,11 @@ class Snapshots:
         self._pins: dict[Timestamp, int] = {}
 
     def __len__(self) -> int:
-        """How many different timestamps are in use."""
+        """Return the number of distinct timestamps in use."""
         return len(self._pins)
 
     def pin(self, timestamp: Timestamp) -> None:
-        """Keep every version that a reader at `timestamp` sees."""
+        """Retain every version that is visible at `timestamp`."""
         pins = self._pins
         pins[timestamp] = pins.get(timestamp, 0) + 1
 
@@ -36,5 +37,5 @@ class Snapshots:
             pins[timestamp] = count - 1
 
     def oldest(self, otherwise: Timestamp) -> Timestamp:
-        """The smallest timestamp in use, or `otherwise`."""
+        """Return the smallest pinned timestamp, or `otherwise` if there is none."""
         return min(self._pins, default=otherwise)

@@ -1,10 +1,12 @@
-"""A transaction's scan of spans, part by part: a part is what one shard holds of a span.
+"""Scans key spans across shards for a transaction, one *part* at a time. A part is the portion of a span in one shard.
 
-Over the versions of a part lie a mirror's recent versions, and over those the transaction's own writes. A replica on
-this machine is read with one iterator for all its spans, if it has every commit that concerns the reader. Any other
-part is asked of its leader, together with the later spans of the same shard, a page of rows a call.
-Invariant: the iterator shows a moment at which no pending commit hid anything of the part from this reader. Whatever is
-prewritten later allocates a timestamp above the reader's, so one look at the pending commits is enough.
+The stored versions of a part are overlaid with a mirror's recent versions, and then with the transaction's own writes.
+A replica on this machine is read with a single iterator (a `Walk`) for all its spans, provided that it has every commit
+that the reader must see. Any other part is requested from its leader, together with the later spans in the same shard,
+one page of rows per call.
+
+Invariant: the iterator shows a state in which no pending commit hid any row of the part from this reader. Anything
+prewritten later gets a timestamp above the reader's, so the pending commits need to be checked only once.
 """
 
 from __future__ import annotations
@@ -36,13 +38,13 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 SEEK_STEPS: Final = 8
-"""A span counts as this many versions that were looked at."""
+"""When deciding when to yield, starting a span counts as examining this many versions."""
 RECENT_KEYS_MIN: Final = limits.declare(__name__, "RECENT_KEYS_MIN", 16, small=1)
-"""A step takes this many of a mirror's recent keys though fewer rows are wanted, because they may be deleted."""
+"""Minimum number of a mirror's recent keys to read per step, even if fewer rows are wanted. They may be deletions."""
 
 
 class SpanScan(Scan):
-    """A scan over shards. It reads at the snapshot that its reader has when it is first asked."""
+    """A scan across shards. It reads at the snapshot that its reader has when `next` is first called."""
 
     def __init__(
         self,
@@ -60,25 +62,31 @@ class SpanScan(Scan):
         self._timestamp = Timestamp(0)
         self._begun: VersionScan | None = None
         self._number = -1
-        """The place of the current span. `_first` and `_last` bound the rest of it, of which `_left` rows may come."""
+        """The index of the current span.
+
+        `_first` and `_last` bound its unread part, and `_left` is its remaining row limit.
+        """
         self._first = b""
         self._last = b""
         self._left = 0
         self._own: SpanWrites | None = None
         self._latest: tuple[bytes, bytes] | None = None
-        """The last row of the span so far, by which a gap behind it is named."""
+        """The last row returned from the span, which identifies the position of any corrupt range that follows it."""
         self._noted: list[bytes] | None = None
-        """The span in the read set."""
+        """The current span's entry in the read set."""
         self._shard: Shard | None = None
-        """The shard of the current part, once that has begun. `_low` and `_high` bound the rest of the part."""
+        """The shard of the current part, once that has started.
+
+        `_low` and `_high` bound the part's unread remainder.
+        """
         self._low = b""
         self._high = b""
         self._overlay: list[KeyValue] = []
-        """What lies over the rest of the part, the next key last."""
+        """The own writes that overlay the rest of the part, ordered so that the next key is last."""
         self._walk: Walk | None = None
         self._walked: VersionReader | None = None
         self._quiet = False
-        """Whether no commit was under way in the shard when the walk was taken, so that it serves all spans."""
+        """Whether the shard had no pending commit when the iterator was opened. If so, it is valid for all spans."""
         self._page = 0
         self._later: LaterSpans | None = None
 
@@ -123,7 +131,7 @@ class SpanScan(Scan):
                 await (self._begin_streamed() if shard is None else self._ask(shard, found, goal))
             except MovedError:
                 self._shard = None
-        self._drop_walk()  # a cursor may stand still for long, and would keep files that nobody else needs
+        self._drop_walk()  # a cursor may stay idle for a long time, and its iterator would pin obsolete files
         return found or None
 
     def close(self) -> None:
@@ -142,7 +150,7 @@ class SpanScan(Scan):
         if view.reads is not None:
             self._noted = view.reads.open_span(start, end, reverse=self.reverse)
         self._drop_own()
-        if view.writes.values:  # it may yield, so it comes before any look at shards
+        if view.writes.values:  # this may yield, so it must precede any shard lookup
             self._own = SpanWrites(view.writes, start, end, min(goal, self.most), reverse=self.reverse)
 
     def _drop_own(self) -> None:
@@ -153,7 +161,7 @@ class SpanScan(Scan):
     # ---- the next part ---------------------------------------------------------------------------
 
     def _begin_part(self) -> Shard | None:
-        """Begin the next part; None if the transaction's intents have to be asked for."""
+        """Start the next part and return its shard. Return None if the transaction's intents must be fetched first."""
         if self._view.streamed is not None:
             return None
         start, end = self._with_few_own()
@@ -170,7 +178,7 @@ class SpanScan(Scan):
         self._enter(shard, intents.start, intents.end, intents.values)
 
     def _with_few_own(self) -> Bounds:
-        """The next part of the span with no more own writes than one time slice can take."""
+        """Return the next part of the span, limited to as many own writes as one time slice can process."""
         own, start, end = self._own, self._first, self._last
         return (start, end) if own is None else own.next_part(start, end, INTENTS_MAX)
 
@@ -192,7 +200,7 @@ class SpanScan(Scan):
             self._walked = None
 
     def _take(self, found: Chunk, rows: Chunk, reached: bytes) -> None:
-        """Add the shard's rows of the part up to a bound, with what lies over them, and go on behind them."""
+        """Merge the shard's rows up to the bound `reached` with the overlay, append them to `found`, and advance."""
         if self._overlay:
             rows = overlaid(rows, self._overlay, reached, self.reverse)
         ends = len(rows) >= self._left
@@ -218,7 +226,7 @@ class SpanScan(Scan):
     # ---- a replica on this machine ---------------------------------------------------------------
 
     def _reader(self, shard: Shard) -> VersionReader | None:
-        """The replica here, if no pending commit hides any of the part. The walk stays only if it shows as much."""
+        """Return the local replica if no pending commit affects the part. Drop the iterator if it may be outdated."""
         reader, walk = shard.reader(self._timestamp), self._walk
         if reader is None or (walk is not None and reader is self._walked and self._quiet):
             return reader
@@ -229,10 +237,10 @@ class SpanScan(Scan):
         return reader
 
     def _read_here(self, reader: VersionReader, versions: VersionScan, found: Chunk, goal: int) -> bool:
-        """Read on in the part. False: files are damaged."""
+        """Continue reading the part from a local replica. Return False if its files are corrupt."""
         count = min(goal - len(found), self._left)
         low, high = self._low, self._high
-        if len(self._overlay) > count:  # or all that lies over the part might come at once
+        if len(self._overlay) > count:  # otherwise the whole overlay might be returned at once
             if self.reverse:
                 low = self._overlay[-count][0]
             else:
@@ -252,7 +260,7 @@ class SpanScan(Scan):
         except DamageError:
             self._drop_walk()
             return False
-        # Amid many deleted rows, only a walk over the present state can note their gap.
+        # In a long run of deleted rows, only an iterator over the current state can add the run to the gap cache.
         outdated = not rows and versions.is_due and not walk.is_current()
         reached = versions.end if self.reverse else versions.start
         if recent:
@@ -290,25 +298,25 @@ class SpanScan(Scan):
             self._remote_filter.on_filtered(rows)
 
     def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
-        # A message costs as much as many rows, so pages grow faster than goals do.
+        # A message costs as much as many rows, so the page size grows faster than `goal`.
         size = min(max(goal, self._page), CHUNK_MAX)
         given = self._remote_filter
         data = given.data if given is not None and (remote or given.onward is not None) else b""
         return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data, self._view.passes_gap is not None)
 
     def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:
-        """The scan is about to wait for a shard, so ask the others too. Return the places of that one's later spans."""
+        """Before waiting for `shard`, prefetch from the other shards too. Return the indexes of its own later spans."""
         if shard.local is not None or self._view.streamed is not None or self._number + 1 >= len(self.spans):
             return []
         coordinator = self._coordinator
         later = self._later or LaterSpans(self.spans, coordinator.router, coordinator.copies, self._timestamp)
         self._later, numbers = later, later.of(shard, self._number)
-        if goal > 1 or self._page:  # one row is likely to be found in the first shard
+        if goal > 1 or self._page:  # a single row is likely to be found in the first shard
             later.ask_others(shard, self._number, self._call_for((), goal, remote=True))
         return numbers
 
     def _take_fetched(self, later: LaterSpans, found: Chunk) -> bool:
-        """Take the rows of the current span, if they have come with those of an earlier one."""
+        """Consume the rows of the current span if they were prefetched with an earlier span."""
         part = later.fetched.pop(self._number, None)
         if part is None or self._shard is None or (self._low, self._high) != self.spans[self._number]:
             return False

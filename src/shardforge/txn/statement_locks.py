@@ -1,13 +1,14 @@
-"""Locks of several kinds that a statement gets from other processes in one round trip.
+"""Requests a statement's locks of different kinds from remote leaders in one round trip, before they are needed.
 
     try:
         await ask_ahead(transaction, referenced | dict.fromkeys(new, NEW))
-        ...                                     the new keys are locked in their turn, without a message
+        ...                                     locking the new keys now needs no message
         await keep_referenced(transaction, referenced)
     finally:
         transaction.row_locks.drop_ahead()
 
-Asking ahead decides nothing: a key that is missing here is locked in its turn, and a needless one is given back.
+This is only an optimization. A key that was not requested ahead is locked when the statement reaches it, and an unused
+lock is released.
 """
 
 from __future__ import annotations
@@ -27,23 +28,23 @@ from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
 REFERENCED_MAX: Final = limits.declare(__name__, "REFERENCED_MAX", 4096, small=2)
-"""This many rows that foreign keys refer to are locked together, and remembered."""
+"""Maximum number of rows referenced by foreign keys that are locked in one batch and cached."""
 
 NEW: Final = PLAIN[LockStrength.UPDATE]
-"""The wish for a row or a unique entry that comes or goes."""
+"""The lock request for a row or unique index entry that is inserted or deleted."""
 REFERENCED_ROW: Final = PLAIN[LockStrength.KEY_SHARE]
 REFERENCED_ENTRY: Final = Wish(LockStrength.KEY_SHARE, LockStrength.KEY_SHARE, LockStrength.KEY_SHARE)
-"""The wish of a foreign key that refers to another unique index than the primary key."""
+"""The lock request for a foreign key that references a unique index other than the primary key."""
 
 
 def is_kept(transaction: Transaction, key: bytes) -> bool:
-    """Whether a row is known to be there, and locked against its deletion. An entry stands for its row."""
+    """Whether a row is known to exist and is locked against deletion. For an index entry, this covers its row."""
     referenced = transaction.row_locks.referenced
     return referenced is not None and key in referenced and not transaction.has_changed(key)
 
 
 def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[bytes, Wish]:
-    """Those of a statement's keys that would take a call in their turn."""
+    """Return those of a statement's keys that would need a remote call when the statement reaches them."""
     wanted: dict[bytes, Wish] = {}
     for key, wish in each(rows.items()):
         is_settled = wish.vacant is LockStrength.KEY_SHARE and is_kept(transaction, key)
@@ -53,7 +54,7 @@ def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[b
 
 
 async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None) -> int | None:
-    """Ask for the keys that are `worth_asking`; see `RowLocks.take_ahead`."""
+    """Request the locks that are `worth_asking`; see `RowLocks.take_ahead`."""
     wanted = worth_asking(transaction, rows)
     if not wanted and serial is None:
         return None
@@ -63,7 +64,7 @@ async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial
 
 
 async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, Wish]) -> None:
-    """Lock rows for the checks of foreign keys that follow, up to the first that is missing or has to be waited for.
+    """Lock rows for the upcoming foreign key checks, stopping at the first that is missing or would need a wait.
 
     Raises 40001 for a row that was deleted after the snapshot, as its check would.
     """
@@ -80,7 +81,7 @@ async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, W
         if value is not None and wish.named is not None and not holds(transaction, value, wish.named):
             value = _try_share(transaction, value)
         if value is None:
-            set_back(transaction, key, before)  # an entry is not kept without its row (rule R11)
+            set_back(transaction, key, before)  # an entry must not stay locked without its row (rule R11)
             break
         locks.referenced.add(key)
     locks.drop_ahead()
@@ -88,13 +89,13 @@ async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, W
 
 
 def _try_share(transaction: Transaction, key: bytes) -> bytes | None:
-    """Lock a key for KEY SHARE without a call, and return its value. None: it has none, or a call is needed."""
+    """Lock a key for KEY SHARE without a call, and return its value. Return None if it has none or needs a call."""
     lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
     return None if lock is None else lock.value
 
 
 async def lock_referenced(transaction: Transaction, keys: Iterable[tuple[bytes, Wish]]) -> None:
-    """Both steps, for checks that are due."""
+    """Run `ask_ahead` and `keep_referenced` for foreign key checks that are about to run."""
     referenced = dict(islice(keys, REFERENCED_MAX))
     try:
         await ask_ahead(transaction, referenced)

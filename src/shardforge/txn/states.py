@@ -1,4 +1,4 @@
-"""The life of a transaction in its client's process. PURE.
+"""Defines the states of a transaction in its client's process, and the allowed transitions. PURE.
 
 OPEN --> COMMITTING --> PREWRITING --> FINISHING --> COMMITTED
   |           |                          ^   |
@@ -12,23 +12,23 @@ import enum
 
 
 class TxnState(enum.Enum):
-    """How far a transaction has come."""
+    """The state of a transaction, as its own process knows it."""
 
     OPEN = enum.auto()
-    """Its statements read, lock and write."""
+    """Statements can read, lock and write."""
     COMMITTING = enum.auto()
-    """COMMIT has begun, and may still stream writes. No leader has a pending commit of it."""
+    """COMMIT has started and may still be streaming writes. No leader has a pending commit for the transaction."""
     PREWRITING = enum.auto()
-    """Leaders may have pending commits of it, and the anchor's leader may have decided."""
+    """Leaders may have pending commits for the transaction, and the anchor's leader may have decided it."""
     FINISHING = enum.auto()
-    """Its process has let go of it, and the leaders end it. It stays so if the process never learns the outcome."""
+    """This process has forgotten the transaction, and the leaders finish it. Final if the outcome is never learned."""
     COMMITTED = enum.auto()
     ENDED = enum.auto()
-    """It has changed nothing: it was rolled back, was refused, or had no writes."""
+    """The transaction changed nothing, because it was rolled back, was rejected, or had no writes."""
 
 
 def may_follow(old: TxnState, new: TxnState) -> bool:
-    """Whether the drawing has this arrow."""
+    """Whether the state diagram allows this transition."""
     if old is TxnState.OPEN:
         return new is TxnState.ENDED or new is TxnState.COMMITTING
     if old is TxnState.COMMITTING:

@@ -1,6 +1,6 @@
-"""The transactional store of one membership of a process, put together: keys and values in, ACID out.
+"""Assembles the transactional key-value store for one incarnation of a process.
 
-It decides nothing but the order of starting and stopping.
+It only connects the components, and determines the order in which they start and stop.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Metrics = dict[str, int]
 
 
 class Store:
-    """A running store. Made by `join_store`."""
+    """A running store, created by `join_store`."""
 
     def __init__(self, services: ShardServices, membership: Membership, snapshots: Snapshots, config: Config) -> None:
         self.services = services
@@ -69,7 +69,7 @@ class Store:
 
     @property
     def controls(self) -> int:
-        """The Raft term in which this node leads the meta shard; 0 if it does not."""
+        """The Raft term in which this node leads the meta shard, or 0 if it does not."""
         meta = self.host.find_meta()
         return 0 if meta is None else meta.led_term
 
@@ -93,11 +93,14 @@ class Store:
             await cancel_all([task])
 
     async def end(self, *, leave: bool = True) -> None:
-        """End the membership, after its sessions. The node's shards go on. `leave`: see `Membership.end`."""
+        """End the membership once its sessions have ended.
+
+        The shards keep running. For `leave`, see `Membership.end`.
+        """
         if self.services.claimant is None:
             return
         self.host.unlisten(self._on_change)
-        self.coordinator.tasks.cancel()  # first: other work may wait for its commit
+        self.coordinator.tasks.cancel()  # cancel these first, since other work may be waiting for a commit
         await self._tasks.stop()
         await self.coordinator.tasks.stop()
         self.services.claimant = None
@@ -106,7 +109,7 @@ class Store:
         await self.membership.end(leave=leave)
 
     def metrics(self) -> Metrics:
-        """Metrics of this process and of the shards that it leads, for monitoring."""
+        """Return the metrics of this process and of the shards that it leads."""
         leaders = self.services.leaders
         commits = [commit for leader in leaders.led.values() for commit in leader.pending.commits.values()]
         return {
@@ -135,9 +138,9 @@ class Store:
 
 
 async def join_store(services: ShardServices, config: Config) -> Store:
-    """Become a member, and wait for the shards that only this node can lead: these may replay long logs.
+    """Wait for the shards that only this node can lead to replay their logs, and then join the roster.
 
-    Raises: as `join`.
+    Raises: the same errors as `join`.
     """
     host, snapshots = services.host, Snapshots()
     while host.replaying:

@@ -1,18 +1,20 @@
-"""One transaction, as its session uses it: it reads at a snapshot, locks rows, buffers writes and sets savepoints.
+"""Defines the `Transaction` that a session uses to read at a snapshot, lock rows, buffer writes and set savepoints.
 
-Reads.   A snapshot is a timestamp from the oracle. The first read allocates it, so a transaction that reads nothing
-         needs none. READ COMMITTED takes a new snapshot for each statement. REPEATABLE READ and SERIALIZABLE keep one.
-Locks.   Row locks live at the leaders of the shards, and last until the transaction ends (`locking`, `row_locks`).
-Writes.  They stay in this process until COMMIT hands them to `commit.CommitProcess`. Only a large transaction sends
-         them earlier: it *streams* them to their shards as intents (`bulk`), and *escalates* its row locks to locks on
-         spans (`escalation`).
+Reads: a snapshot is a timestamp from the oracle. The first read allocates it, so a transaction that reads nothing needs
+none. READ COMMITTED takes a new snapshot for each statement. REPEATABLE READ and SERIALIZABLE keep one.
 
-An asynchronous method suspends only if it has to wait. A method that begins with `try_` never waits: it returns None
-instead, and its caller takes the asynchronous way. A method that "yields" lets other statements run meanwhile, so it
-must be called from preemptible code (`scheduler.yielding`).
+Locks: row locks are held at the shard leaders until the transaction ends (`locking`, `row_locks`).
 
-Invariant: a row is written only under a NO_KEY_UPDATE or UPDATE lock, and a unique entry only under UPDATE. Any other
-index entry is written *blind*, which means without a lock of its own, because the lock on its row protects it.
+Writes: these are buffered in this process until COMMIT passes them to `commit.CommitProcess`. Only a large transaction
+sends them earlier. It *streams* them to their shards as intents (`bulk`), and *escalates* its row locks to span locks
+(`escalation`).
+
+An asynchronous method suspends only if it has to wait. A method whose name starts with `try_` never waits. It returns
+None instead, and its caller falls back to the asynchronous method. A method that "may yield" lets other statements run
+meanwhile, so it must be called from preemptible code (`scheduler.yielding`).
+
+Invariant: a row is written only under a NO_KEY_UPDATE or UPDATE lock, and a unique index entry only under UPDATE. Any
+other index entry is written *blind*, meaning without a lock of its own, because the lock on its row protects it.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ if TYPE_CHECKING:
 
 
 ROW_BYTES_MAX = 256 * 1024 * 1024
-"""The size of the largest row. A row travels in one command, which must fit into a log record of at most 1 GiB."""
+"""Maximum size of a row. A row is sent in one command, which must fit into a log record of at most 1 GiB."""
 _ROW_ERROR_CLASSES: Final = ("21", "22", "23", "44", "P0")
 """The classes of SQLSTATE that the contents of rows can cause, such as a violated constraint or a RAISE."""
 
@@ -81,60 +83,66 @@ class Transaction(Reader):
         self.writes_temporary = False
         """Whether a read-only transaction may write, because its session has checked that the tables are temporary."""
         self.passes_gate = False
-        """Whether it commits for a client, which a cluster that is read only refuses (`WriteGate`)."""
+        """Whether this is a client's commit, which `WriteGate` rejects while the cluster is read-only."""
         self.definitions: Definitions | None = None
         """The catalog to keep up to date with the reads. It is None in an internal transaction, which runs no SQL."""
         self.lock_timeout_ms = 0
         self.as_of = Timestamp(0)
         """The past timestamp at which the transaction reads, or 0 if it reads the present."""
         self.find_as_of: Callable[[Timeline, Timestamp], Timestamp] | None = None
-        """The function that turns the time that the client has named into `as_of`. It is None once it has run."""
+        """Converts the wall-clock time that the client specified into `as_of`. It is None once it has run."""
         self.names_past = False
-        """Whether it reads at a timestamp that was not allocated for it: `as_of`, or an imported snapshot."""
+        """Whether the transaction reads at a timestamp not allocated for it, either `as_of` or an imported snapshot."""
         self.has_read = False
         """Whether the transaction has ever taken a snapshot."""
         self.has_emitted = False
-        """Whether it has called `pg_logical_emit_message`. Slots must then get its later changes after the message."""
+        """Whether it has called `pg_logical_emit_message`.
+
+        Slots must then receive its later changes after the message.
+        """
         self.changed_published: frozenset[int] = _NO_IDS
         """The tables whose rows it has changed while they were published."""
         self.withdrawn: frozenset[int] = _NO_IDS
-        """The tables that it has taken out of a publication."""
+        """The tables that it has removed from a publication."""
         self.written_since_ddl: frozenset[int] = _NO_IDS
         """The published or withdrawn tables that it has written since its last DDL statement."""
         self.publishing_history: object = None
         """What `sql.ddl.replication.earlier_changes` has recorded about its earlier writes."""
         self.journaled: frozenset[int] = _NO_IDS
-        """The storages that it has rewritten or published. Slots learn of its changes there only from the journal."""
+        """The table storages that it has rewritten or published.
+
+        Slots get its changes to them only from the journal.
+        """
         self.rewritten_unnoted: frozenset[int] = _NO_IDS
         """The tables that it has rewritten without an entry in the journal."""
         self.definitions_needed = 0
-        """How many of its changes of the catalog the entries in the journal refer to."""
+        """The number of its catalog changes that the journal entries refer to."""
         self.built_indexes: tuple[Callable[[bytes], bool], ...] = ()
-        """For each unique index that the transaction has built, a function that says whether a key belongs to it.
+        """For each unique index that the transaction has built, a predicate that tests whether a key belongs to it.
 
         The build commits the entries separately, after the snapshot. They must not count as another writer's changes.
         """
         self.row_locks = RowLocks(coordinator, txn)
         self.locks = self.row_locks.held
-        """The locked rows by key. It is the table of `row_locks`, under a shorter name."""
+        """The locked rows by key. This is an alias of `row_locks.held`."""
         self.began_us = 0
         """When the transaction began, by the wall clock. In a deadlock the youngest transaction is the victim."""
         self.waits_at = NodeId(0)
-        """The node that the transaction is asking for a row lock, or 0. The search for deadlocks looks there."""
+        """The node from which the transaction is requesting a row lock, or 0. Deadlock detection queries that node."""
         self.reads = ReadSet() if isolation is Isolation.SERIALIZABLE and not read_only else None
-        """The keys and spans that were read. COMMIT checks that nobody has changed them (rule R3)."""
+        """The keys and spans that were read. COMMIT validates that they have not changed (rule R3)."""
         self.state = TxnState.OPEN
         self.timestamp = Timestamp(0)
-        """The commit timestamp, or 0 as long as there is none."""
+        """The commit timestamp, or 0 until there is one."""
         self.number = 0
-        """Its number in SQL, or 0 as long as nobody has asked for one (`numbers`)."""
+        """The transaction id that SQL shows, or 0 until one is requested (`numbers`)."""
         self.is_counted = False
-        """Whether the cluster's counter has given that number, so that the commit has to record itself."""
+        """Whether `number` came from the cluster-wide counter, in which case the commit must record its outcome."""
         self.on_end: Callable[[bool], None] | None = None
-        """A callback for a commit that its client has stopped waiting for. It is told whether the commit happened."""
+        """Called with whether the commit happened, for a commit that its client has stopped waiting for."""
         self.savepoints: Savepoints | None = None
         self.view: ReadView | None = None
-        """The innermost read view, while a function or a cursor sees other rows than the statement (`read_views`)."""
+        """The innermost read view, while a function or cursor reads at a different snapshot (`read_views`)."""
         self.snapshots = coordinator.snapshots
 
     @property
@@ -153,7 +161,7 @@ class Transaction(Reader):
         return self.state is TxnState.COMMITTED
 
     def become(self, state: TxnState) -> None:
-        """Move to the next state. `states` shows which steps are allowed."""
+        """Move to the next state. `states` shows the allowed transitions."""
         assert may_follow(self.state, state), f"a transaction cannot go from {self.state} to {state}"
         self.state = state
 
@@ -164,7 +172,7 @@ class Transaction(Reader):
 
     @property
     def is_private(self) -> bool:
-        """Whether it is open and no leader knows of it, so that `Coordinator.forget` is all that its end needs."""
+        """Whether it is open and no leader knows of it, so that `Coordinator.forget` is enough to end it."""
         return self.is_open and not self.has_written and not self.row_locks.shards and not self.is_counted
 
     def has_changed(self, key: bytes) -> bool:
@@ -172,7 +180,7 @@ class Transaction(Reader):
         return key in self.writes.values or self.may_be_intent(key)
 
     async def changed_among(self, keys: Sequence[bytes]) -> set[bytes]:
-        """Return exactly those keys that the transaction has written or deleted. It asks the leaders if it must."""
+        """Return exactly those keys that the transaction has written or deleted, asking the leaders if necessary."""
         if self.row_locks.spans is None:
             return {key for key in keys if self.has_changed(key)}
         buffered = {key for key in keys if key in self.writes.values}
@@ -191,7 +199,7 @@ class Transaction(Reader):
                 self.drop_snapshot()
 
     def drop_snapshot(self) -> None:
-        """Give up the snapshot, so that the next read allocates a new one.
+        """Release the snapshot, so that the next read allocates a new one.
 
         Above READ COMMITTED this is allowed only if nothing has been read at the snapshot.
         """
@@ -215,11 +223,11 @@ class Transaction(Reader):
 
     @property
     def is_in_stable_view(self) -> bool:
-        """Whether a new statement sees what the statement around it sees, as it does inside a STABLE function."""
+        """Whether a new statement sees the same rows as the enclosing statement, as it does in a STABLE function."""
         return self.view is not None and self.view.is_stable
 
     async def past_timestamp(self) -> Timestamp:
-        """Return `as_of`. If the client has named a time, first look its timestamp up in the timeline."""
+        """Return `as_of`. If the client specified a wall-clock time, first look up its timestamp in the timeline."""
         find, oracle = self.find_as_of, self.coordinator.oracle
         if find is not None:
             now = await oracle.next()
@@ -227,10 +235,10 @@ class Transaction(Reader):
         return self.as_of
 
     async def read_timestamp(self) -> Timestamp:
-        """Return the snapshot, and allocate one first if there is none.
+        """Return the snapshot, allocating one first if there is none.
 
-        A new snapshot is pinned, so that its row versions are not collected. It counts only if this process is still
-        on the roster (rule R8), and the catalog catches up with it before anything is read (rule R9).
+        A new snapshot is pinned, so that its row versions are not garbage collected. It is valid only if this process
+        is still on the roster (rule R8), and the catalog catches up with it before anything is read (rule R9).
         """
         if not self.snapshot:
             coordinator = self.coordinator
@@ -238,7 +246,7 @@ class Transaction(Reader):
                 await self.past_timestamp()
             allocated = coordinator.oracle.try_next()
             if allocated is None:
-                # The product's own work, and the check of a past time, need a timestamp that is as new as the clock.
+                # Internal transactions, and the validation of `as_of`, need a fresh timestamp rather than a shared one.
                 is_own = self.definitions is None or self.as_of
                 allocated = await (coordinator.oracle.next() if is_own else coordinator.statement_snapshot())
             coordinator.membership.check()
@@ -251,9 +259,9 @@ class Transaction(Reader):
         return self.snapshot
 
     def try_snapshot(self, least: int) -> None:
-        """Take the snapshot if that needs no waiting, and it is at least `least`. Else the first read takes it.
+        """Take a snapshot now if one that is at least `least` is available without waiting. Otherwise do nothing.
 
-        The caller has made sure that no DDL is pending, so the catalog need not catch up (rule R9).
+        The caller has checked that no DDL is pending, so the catalog need not catch up (rule R9).
         """
         coordinator = self.coordinator
         allocated = None if self.as_of else coordinator.oracle.try_next() or coordinator.try_snapshot()
@@ -286,10 +294,10 @@ class Transaction(Reader):
         return (await stored_values(self, (key,), timestamp))[0] if found is None else found[1]
 
     def try_newest(self, key: bytes) -> Entry | None:
-        """Return the row for a READ COMMITTED statement that reads nothing but `key`, or None if `get` is needed.
+        """Return the row for a READ COMMITTED statement that reads only `key`, or None if `get` is needed.
 
-        Such a statement needs no snapshot. It may take this very moment for one, and so sees the newest committed
-        version. The transaction's own write is returned with the timestamp 0.
+        Such a statement needs no snapshot, because reading the newest committed version is equivalent to taking a
+        snapshot at this instant. The transaction's own write is returned with timestamp 0.
         """
         values = self.writes.values
         if values and key in values:
@@ -298,11 +306,11 @@ class Transaction(Reader):
 
     @property
     def sees_newest(self) -> bool:
-        """Whether the next statement sees just the newest committed versions and the writes in the buffer."""
+        """Whether the next statement sees exactly the newest committed versions plus the buffered writes."""
         return self.isolation is Isolation.READ_COMMITTED and self.streamed is None and not self.is_in_stable_view
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return what `get` would return for each of the keys, in their order."""
+        """Return what `get` would return for each of the keys, in order."""
         return await get_many(self, keys)
 
     # ---- locks -----------------------------------------------------------------------------------
@@ -310,19 +318,20 @@ class Transaction(Reader):
     async def lock(
         self, keys: Sequence[bytes], strength: LockStrength, policy: WaitPolicy, *, are_entries: bool = False
     ) -> list[Locked]:
-        """Lock the rows, in the order given, and return their newest values.
+        """Lock the rows in the given order, and return their newest values.
 
-        With `are_entries` the keys are unique entries, and the rows that they name are locked (`entry_locks`).
-        The result ends early with a NEW key that is taken, or a REQUIRED one that is vacant.
-        Raises 55P03 (NOWAIT, or the lock timeout), 40P01 (chosen as a deadlock's victim), and 40001 when a
-        row changed after the snapshot of a REPEATABLE READ or SERIALIZABLE transaction.
+        With `are_entries`, the keys are unique index entries, and the rows that they point to are locked too
+        (`entry_locks`). The result ends early at a NEW key that has a row, or at a REQUIRED key that has none.
+
+        Raises 55P03 (NOWAIT or lock timeout), 40P01 (chosen as a deadlock victim), and 40001 if a row changed after the
+        snapshot of a REPEATABLE READ or SERIALIZABLE transaction.
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
         if self._is_escalation_due():
             await self._escalate()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
-        asked_by_statement = self.row_locks.has_ahead  # then the statement gives these back (`statement_locks`)
+        asked_by_statement = self.row_locks.has_ahead  # if so, the statement releases them (`statement_locks`)
         try:
             for start in range(0, len(keys), KEYS_A_CALL):
                 if start and not start % LOCKS_A_TURN:
@@ -348,8 +357,8 @@ class Transaction(Reader):
     async def settle_locks(self) -> None:
         """Finish a round of locking, before the statement uses the rows.
 
-        It waits until the leaders have freed the locks that were given back, so that nobody meets them after the
-        client has its answer. A locked row may be newer than the catalog, so the catalog catches up too (rule R9).
+        This waits until the leaders have freed any released locks, so that no other transaction sees them after the
+        client has its response. A locked row may be newer than the catalog, so the catalog also catches up (rule R9).
         """
         if self.row_locks.returning is not None:
             await self.row_locks.wait_until_freed()
@@ -357,9 +366,9 @@ class Transaction(Reader):
             await self.definitions.catch_up()
 
     async def lock_new(self, keys: Sequence[bytes]) -> bytes | None:
-        """Lock keys that are about to be inserted, and return None. Or stop at the first that is taken, and return it.
+        """Lock keys that are about to be inserted. Stop at the first one that has a row and return it, or else None.
 
-        Usually all keys are vacant, and leaders in this process lock them in one step. Raises what `lock` raises.
+        Usually no key has a row, and local leaders lock them all in one step. Raises the same errors as `lock`.
         """
         if not self.snapshot and self.isolation is not Isolation.READ_COMMITTED:
             await self.read_timestamp()
@@ -395,7 +404,10 @@ class Transaction(Reader):
         self.writes.set(key, value)
 
     def put_all(self, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
-        """Buffer writes and deletions, all or none. `unique` has the rows and unique entries that come or go."""
+        """Buffer writes and deletions atomically.
+
+        `unique` lists the rows and unique entries being inserted or deleted.
+        """
         self._check_unique(unique)
         for key, value in writes:
             self._check_write(key, blind=True)
@@ -408,7 +420,7 @@ class Transaction(Reader):
             assert may_write(self, key, LockStrength.UPDATE), "a unique key is locked before it is written (rule R11)"
 
     def _check_value(self, key: bytes, value: bytes) -> None:
-        """Refuse a row that is too large, and any row of a table while the disks are full."""
+        """Reject a row that is too large, and any table row while a disk is full."""
         if self.coordinator.oracle.full and key < META_START:
             self.coordinator.check_room()
         if len(value) > ROW_BYTES_MAX:
@@ -417,8 +429,8 @@ class Transaction(Reader):
     async def load(self, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
         """Add new rows that stay in `source` until COMMIT sends them to their shards as files.
 
-        `keys` are the keys of the rows and their entries, and `unique` is as in `put_all`. Until COMMIT these keys
-        count as taken when the transaction locks them again, but their values cannot be read.
+        `keys` are the keys of the rows and their index entries, and `unique` is as in `put_all`. Until COMMIT, these
+        keys appear occupied when the transaction locks them again, but their values cannot be read.
         """
         self._check_unique(unique)
         if self.read_only or self.coordinator.frozen:
@@ -432,7 +444,7 @@ class Transaction(Reader):
         self.writes.set(key, None)
 
     def _check_write(self, key: bytes, *, blind: bool) -> None:
-        """Refuse a write to a damaged shard or in a read-only transaction, and assert that the row is locked."""
+        """Reject a write to a corrupt shard or in a read-only transaction, and assert that the row is locked."""
         assert self.is_open, "the transaction has ended"
         if self.coordinator.frozen:
             self.coordinator.check_thawed(key)
@@ -452,12 +464,12 @@ class Transaction(Reader):
             await self.escalate_if_due()
 
     async def escalate_if_due(self) -> None:
-        """Turn row locks into spans if they are too many. A statement that keeps rows locked ahead calls it first."""
+        """Escalate row locks to span locks if there are too many. A statement calls this before it locks rows ahead."""
         if self._is_escalation_due():
             await self._escalate()
 
     def _is_escalation_due(self) -> bool:
-        """Whether the transaction remembers too many keys. Escalation is put off while rows are locked ahead."""
+        """Whether the transaction tracks too many keys. Escalation is deferred while rows are locked ahead."""
         locks, streamed = self.row_locks, 0 if self.streamed is None else len(self.streamed.keys)
         if not self.coordinator.memory.are_many(max(len(locks.held) - locks.unescalated, streamed)):
             return False
@@ -468,17 +480,17 @@ class Transaction(Reader):
 
     @property
     def may_load(self) -> bool:
-        """Whether memory has room for more keys of `load`. They have no intents, so escalation cannot forget them."""
+        """Whether there is memory for more keys from `load`. They have no intents, so escalation cannot drop them."""
         return self.streamed is None or not self.coordinator.memory.are_many(len(self.streamed.loaded))
 
     def may_be_intent(self, key: bytes) -> bool:
-        """Whether the transaction may have streamed a write of the key. `intents_on` knows for sure."""
+        """Whether the transaction may have streamed a write to the key. `intents_on` gives the exact answer."""
         return self.streamed is not None and self.streamed.may_have(key)
 
     async def intents_on(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Return the values of the transaction's intents on these keys, which it reads back from the leaders.
+        """Return the values of the transaction's intents on these keys, by reading them back from the leaders.
 
-        The caller leaves out keys that are in the buffer, because a failed stream may have left their intents in doubt.
+        The caller must omit buffered keys, because a failed stream may have left their intents in an unknown state.
         """
         return {} if self.streamed is None else await self.streamed.values(self, keys)
 
@@ -491,7 +503,10 @@ class Transaction(Reader):
         return self.savepoints.add(self.writes.position())
 
     async def rollback_to(self, savepoint: int) -> None:
-        """Undo the writes and row locks since the savepoint, which remains. It yields, and raises as `undo_writes`."""
+        """Undo the writes and row locks since the savepoint, which stays set.
+
+        May yield. Raises as `undo_writes` does.
+        """
         savepoints = self.savepoints
         assert savepoints is not None, "the savepoint is set"
         savepoints.keep(savepoint + 1)
@@ -499,35 +514,35 @@ class Transaction(Reader):
         while len(savepoints.lock_log) > savepoints.locks[savepoint]:
             yield_point()
             key, before = savepoints.lock_log.pop()
-            if key in self.locks:  # a statement may have given the lock back already
+            if key in self.locks:  # a statement may already have released the lock
                 set_back(self, key, before)
 
     async def undo_writes(self, savepoint: int) -> None:
-        """Undo the writes since the savepoint, but keep the row locks. It yields, and raises as `undo_streamed`."""
+        """Undo the writes since the savepoint, but keep the row locks. May yield. Raises as `undo_streamed` does."""
         assert self.savepoints is not None, "the savepoint is set"
         self.writes.undo_to(self.savepoints.writes[savepoint])
         if self.has_streamed_since(savepoint):
             await undo_streamed(self, self.savepoints.writes[savepoint])
 
     def has_streamed_since(self, savepoint: int) -> bool:
-        """Whether writes since the savepoint were streamed, so that undoing them takes calls to the leaders."""
+        """Whether writes since the savepoint were streamed, so that undoing them requires calls to the leaders."""
         undo, savepoints = self.writes.undo, self.savepoints
         return undo is not None and savepoints is not None and undo.spilled > savepoints.writes[savepoint]
 
     def release(self, savepoint: int) -> None:
-        """Forget the savepoint and all later ones. Their writes and locks stay."""
+        """Discard the savepoint and all later ones, keeping their writes and locks."""
         if self.savepoints is not None:
             self.savepoints.keep(savepoint)
         if not savepoint:
             self.savepoints = self.writes.undo = None
 
-    # ---- the end ---------------------------------------------------------------------------------
+    # ---- commit and rollback ---------------------------------------------------------------------
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
         """Return the error to report for a statement that has failed with `error`.
 
-        If the row locks were lost, another writer may have caused this error. The lost locks are reported instead,
-        with 40001, so that the client repeats the transaction.
+        If the row locks were lost, another writer may have caused this error. The lost locks are then reported instead,
+        with 40001, so that the client retries the transaction.
         """
         if self.is_open and self.row_locks.holds_any and error.sqlstate.startswith(_ROW_ERROR_CLASSES):
             try:
@@ -537,17 +552,16 @@ class Transaction(Reader):
         return error
 
     def record_number(self) -> None:
-        """Add the row that tells its number's outcome. It is too small to be refused for lack of memory."""
-        if not self.has_written:  # a mere reader is neither validated, nor stopped by a cluster that is read only
+        """Write the row that marks `number` as committed. It is so small that it bypasses the memory limit."""
+        if not self.has_written:  # a transaction that only read is not validated, and is allowed in a read-only cluster
             self.reads, self.passes_gate = None, False
         self.writes.values[committed_key(self.number)] = PRESENT
 
     async def commit(self) -> None:
-        """Make the writes durable and visible, all or none.
+        """Make the writes durable and visible, atomically.
 
-        A transaction that has only locked rows still checks that it has kept those locks (rule R3).
-        Raises 40001 if nothing was written and the client may repeat the transaction, and 40003 if the outcome is
-        unknown.
+        A transaction that has only locked rows still validates that it has kept those locks (rule R3). Raises 40001 if
+        the commit had no effect and the client may retry the transaction, and 40003 if the outcome is unknown.
         """
         assert self.is_open, "the transaction has ended"
         if self.has_written or self.is_counted:
@@ -558,6 +572,6 @@ class Transaction(Reader):
             self.coordinator.forget(self)
 
     async def rollback(self) -> None:
-        """Discard the writes and free the locks. It does nothing once COMMIT or an earlier rollback has begun."""
+        """Discard the writes and release the locks. Does nothing once COMMIT or an earlier rollback has started."""
         if self.is_open:
             await self.coordinator.finish(self)

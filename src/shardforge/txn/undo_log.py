@@ -1,4 +1,7 @@
-"""What each write since a transaction's first savepoint has replaced. The entries of streamed writes lie in a file."""
+"""Records the state that each write has replaced since a transaction's first savepoint, for ROLLBACK TO.
+
+The entries of streamed writes are spilled to a temporary file.
+"""
 
 from __future__ import annotations
 
@@ -11,32 +14,35 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.storage.spill import Piece, SpillFile, SpillSpace
 
 type Undo = tuple[bytes, bool, bytes | None]
-"""A key, whether the transaction had written it before, and what."""
+"""A key, whether the transaction had written it before, and the value of that earlier write."""
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bool, bytes | None]])
 
 
 @final
 class UndoLog:
-    """A stack of entries. A *position* is the number of entries below it."""
+    """A stack of undo entries. A *position* is the number of entries below that point."""
 
     def __init__(self) -> None:
         self.recent: list[Undo] = Pile()
-        """These tell only of writes in memory. Below such a write, an intent may still have its key."""
+        """Entries in memory. They describe only buffered writes, so a key that is new here may still have an intent."""
         self.spilled = 0
-        """The position of the first recent entry. The entries below it tell of intents too."""
+        """The position of the first recent entry.
+
+        The entries below it are in the file, and also account for intents.
+        """
         self._file: SpillFile | None = None
         self._pieces: list[tuple[int, Piece]] = []
-        """Each with the position of its first entry."""
+        """The pieces of the file, each with the position of its first entry."""
 
     def write(self, first: int, entries: Sequence[Undo], space: SpillSpace) -> tuple[int, Piece]:
-        """Write what stands for the recent entries from the `first` on. It counts only after `forget_recent`."""
+        """Spill `entries` for the recent entries from index `first` on. They take effect only with `forget_recent`."""
         if self._file is None:
             self._file = space.file()
         return self.spilled + first, self._file.write(msgspec.msgpack.encode(entries))
 
     def forget_recent(self, pieces: Sequence[tuple[int, Piece]]) -> None:
-        """Let the pieces that `write` gave take the place of all recent entries. Raises as `SpillFile.write`."""
+        """Replace all recent entries with the pieces that `write` returned. Raises as `SpillFile.write` does."""
         if self._file is not None:
             self._file.flush()
         self._pieces += pieces
@@ -44,14 +50,14 @@ class UndoLog:
         self.recent = Pile()
 
     def last_spilled(self, position: int) -> list[Undo]:
-        """Some of the last entries in the file, none of them below a position. Raises StorageError."""
+        """Return the last batch of spilled entries, omitting any below `position`. Raises StorageError."""
         assert self._file is not None, "entries are spilled"
         first, piece = self._pieces[-1]
         entries: list[Undo] = _DECODER.decode(self._file.read([piece])[0])
         return entries[max(0, position - first) : self.spilled - first]
 
     def drop_spilled(self, count: int) -> None:
-        """The entries that `last_spilled` gave are undone."""
+        """Pop `count` entries that `last_spilled` returned, after they have been undone."""
         self.spilled -= count
         if self.spilled == self._pieces[-1][0]:
             self._pieces.pop()

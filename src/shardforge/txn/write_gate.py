@@ -1,7 +1,7 @@
-"""The gate that each commit of a client passes in its process. It is shut while the cluster is read only.
+"""Rejects client commits while the cluster is read-only. Each client commit passes this gate in its own process.
 
-Invariant: once `drained` has returned, and for as long as the gate stays shut, no commit that passes this gate gets a
-timestamp. The node's own transactions pass no gate.
+Invariant: once `drained` has returned, and for as long as the gate stays shut, no commit that is subject to the gate
+gets a timestamp. The node's internal transactions bypass the gate.
 """
 
 from __future__ import annotations
@@ -14,54 +14,54 @@ from shardforge.scheduler.waiting import Signal
 
 
 class Waiting(Protocol):
-    """A commit that may still wait for a row lock."""
+    """A commit that may still be waiting for a row lock."""
 
     def withdraw(self) -> None:
-        """Have it declined unless it has its row."""
+        """Have the leader decline the commit, unless it has already locked its row."""
         ...
 
 
 class WriteGate:
-    """Lets commits pass or refuses them, and knows those that are under way."""
+    """Admits or rejects commits, and tracks those in progress."""
 
     def __init__(self) -> None:
         self.is_shut = False
         self.hint = ""
-        """What a client is told about the reason."""
+        """The error hint that explains to clients why the gate is shut."""
         self._under_way: dict[TxnId, Waiting | None] = {}
         self._changed = Signal()
 
     def shut(self, hint: str) -> None:
-        """Refuse all commits that begin from now on."""
+        """Reject all commits that start from now on."""
         self.is_shut, self.hint = True, hint
 
     def open(self) -> None:
-        """Let commits pass again."""
+        """Admit commits again."""
         self.is_shut, self.hint = False, ""
         self._changed.send()
 
     def try_enter(self, txn: TxnId, waiting: Waiting | None = None) -> bool:
-        """Let a commit pass, unless the gate is shut. It is under way until `leave`."""
+        """Admit a commit unless the gate is shut. It counts as in progress until `leave`."""
         if self.is_shut:
             return False
         self._under_way[txn] = waiting
         return True
 
     def leave(self, txn: TxnId) -> None:
-        """Note that a commit has its outcome, or that its client will never be told of a success."""
+        """Record that a commit's outcome is known, or that its client will never be sent a success."""
         self._under_way.pop(txn, None)
         if self.is_shut:
             self._changed.send()
 
     def refusal(self, command: str) -> TransactionError:
-        """Return the error for a command that finds the gate shut."""
+        """Return the error for a command that is rejected because the gate is shut."""
         return TransactionError(f"cannot execute {command} in a read-only transaction", "25006", hint=self.hint)
 
     async def drained(self) -> None:
-        """Return when no commit is under way, or the gate is open."""
+        """Wait until no commit is in progress, or until the gate is open."""
         if self.is_shut:
             for waiting in list(self._under_way.values()):
-                if waiting is not None:  # an idle transaction may hold its row for ever
+                if waiting is not None:  # an idle transaction could hold its row indefinitely
                     waiting.withdraw()
         while self.is_shut and self._under_way:
             await self._changed.wait()

@@ -1,7 +1,7 @@
-"""Buffers the writes of transactions in the memory of the node that runs them. All buffers share one limit.
+"""Buffers uncommitted writes in the memory of the node that runs the transaction. All buffers share one limit.
 
-What a large transaction has written leaves it before the commit (`bulk`). A place for each key stays, until
-spans stand for these (`escalation`).
+A large transaction streams its values out of the buffer before it commits (`bulk`). It still tracks each key in memory,
+until escalation replaces the keys with spans (`escalation`).
 """
 
 from __future__ import annotations
@@ -26,73 +26,77 @@ from shardforge.txn.hidden import Before, HiddenWrites
 from shardforge.txn.undo_log import Undo, UndoLog
 
 WRITE_BYTES: Final = 850
-"""About what a write takes besides its key and value: its place, its lock, its part of the commit (measured: 900)."""
+"""Estimated memory per write, excluding key and value: table slot, lock and commit state (measured: 900)."""
 STREAMED_BYTES: Final = 300
-"""About what one takes besides its key once it is an intent: its place, its lock, its part of the commit (measured)."""
+"""Measured memory per streamed write, excluding the key: table slot, lock and commit state."""
 STREAM_SIZE: Final = 32 << 20
-"""Beyond this many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
+"""Writes are streamed as intents beyond this many bytes. It is the default of `sql.transaction_stream_size`."""
 STREAM_PART: Final = 4
-"""They do so too when they take a quarter of the memory that is left."""
+"""Writes are also streamed when they take a quarter of the remaining memory."""
 STREAM_SIZE_MAX: Final = limits.declare(__name__, "STREAM_SIZE_MAX", 1 << 50, small=2 * WRITE_BYTES)
-"""This bounds the setting, which cannot go below a megabyte."""
+"""Upper bound on the setting. Tests shrink it, because the setting itself cannot go below one megabyte."""
 LOCKS_PART: Final = 8
-"""One transaction's keys may take an eighth of the memory that is left."""
+"""One transaction's keys may take an eighth of the remaining memory."""
 LOCKS_MIN: Final = 10_000
 FREE_BYTES: Final = 1 << 16
-"""A transaction takes so much without asking."""
+"""A transaction may use this much memory without reserving it."""
 GRANT_BYTES: Final = 1 << 20
-"""A buffer takes this much memory at a time, beyond what it needs."""
+"""When a buffer grows, it reserves this much memory beyond its immediate need."""
 FIRST_PAGE: Final = limits.declare(__name__, "FIRST_PAGE", 16, small=1)
-"""A scan first copies this many of its transaction's writes in a span, unless it wants more rows."""
+"""Initial number of own writes that a scan copies from a span, unless it wants more rows than that."""
 _KEY: Final = itemgetter(0)
 
 
 class WriteMemory:
-    """The memory of all transactions of a node."""
+    """Accounts for the memory of all transactions on a node."""
 
     __slots__ = ("_locks_max", "budget", "limit", "spill", "stream_size", "used")
 
     def __init__(self, limit: int, stream_size: int = STREAM_SIZE, locks_max: int = 0) -> None:
-        """`limit`: bytes for all; `stream_size`: with more a transaction is large; `locks_max` 0: by the memory."""
+        """Create the memory account.
+
+        `limit` is the total in bytes. A transaction streams its writes once they exceed `stream_size`. If `locks_max`
+        is 0, it is derived from the available memory.
+        """
         self._locks_max = locks_max
         self.limit = limit
         self.stream_size = min(stream_size, STREAM_SIZE_MAX)
         self.used = 0
         self.budget = Budget()
         self.spill = SpillSpace()
-        """Where the values go that streamed writes have replaced."""
+        """Temporary files for the values that streamed writes have replaced."""
 
     @property
     def room(self) -> int:
-        """The bytes that are left for transactions, by their own limit and by the node's."""
+        """The bytes still available to transactions, under both their own limit and the node's budget."""
         return min(self.limit - self.used, self.budget.room_beside_statements(self.used))
 
     def is_large(self, size: int) -> bool:
-        """Whether a transaction is to stream `size` bytes of writes. Where memory is short, it does so sooner."""
+        """Whether a transaction should stream `size` bytes of writes. The threshold drops when memory is short."""
         return size > self.stream_size or (size > GRANT_BYTES and size > self.room // STREAM_PART)
 
     @property
     def locks_max(self) -> int:
-        """The number of keys that a transaction may remember now. Many large ones at once each get fewer."""
+        """The number of keys that a transaction may currently track. Concurrent large transactions each get fewer."""
         return self._locks_max or max(LOCKS_MIN, self.room // LOCKS_PART // STREAMED_BYTES)
 
     def are_many(self, keys: int) -> bool:
-        """Whether a transaction that remembers this number of keys has to forget them."""
+        """Whether a transaction that tracks this number of keys must escalate its locks."""
         return keys >= (self._locks_max or LOCKS_MIN) and keys >= self.locks_max
 
     def take(self, size: int) -> None:
-        """Have `size` bytes more. Raises QueryError 53200 when there are not as many."""
+        """Reserve `size` bytes. Raises QueryError 53200 if that would exceed the limit."""
         if self.used + size > self.limit:
             raise QueryError(
                 "out of memory",
                 "53200",
-                detail=f"Uncommitted writes hold the {self.limit} bytes of sql.transaction_memory.",
+                detail=f"Uncommitted writes have used all {self.limit} bytes of sql.transaction_memory.",
                 hint="Commit in smaller parts, or raise sql.transaction_memory.",
             )
         self.used += size
 
     def give(self, size: int) -> None:
-        """Have `size` bytes less."""
+        """Release `size` bytes."""
         self.used -= size
 
 
@@ -120,31 +124,31 @@ class WriteBuffer:
     def __init__(self, memory: WriteMemory) -> None:
         self.values: KeyTable[bytes | None] = KeyTable()
         self.changes = 0
-        """How often they have changed."""
+        """Incremented each time the writes change."""
         self.rewrites = False
-        """Whether a deleted key may have been written again. The write then replaces a version that no lock names."""
+        """Whether a deleted key may have been written again. Such a write replaces a version that no lock records."""
         self.hidden: HiddenWrites | None = None
         """The writes that the running statement does not see."""
         self._around: list[HiddenWrites] = []
-        """The hidden writes of the statements around it, whose functions it is a part of."""
+        """The hidden writes of the enclosing statements, whose function calls run the current statement."""
         self._views: list[HiddenWrites] = []
         """The hidden writes of the open cursors, and of `_scans`."""
         self._scans: list[SpanWrites] = []
-        """The scans that have still to copy some writes."""
+        """The scans that have not yet copied all the writes that they need."""
         self._memory = memory
         self._size = 0
         self._largest = 0
-        """The bytes of the largest value, if it is one of many."""
+        """The size of the largest value. It is updated only when the buffer reserves more memory."""
         self._kept = 0
         self._granted = FREE_BYTES
         self.undo: UndoLog | None = None
         self._ordered: SortedList | None = None
-        """The keys in order, once a scan has asked for them. It lacks those of `_unordered`."""
+        """The keys in sorted order, built for the first scan. It excludes the keys in `_unordered`."""
         self._unordered: list[bytes] | None = None
-        """The keys that came since the last scan, if there was one. They are sorted only for the next scan."""
+        """The keys added since the last scan, if there was one. They are sorted only when the next scan needs them."""
 
     def set(self, key: bytes, value: bytes | None) -> None:
-        """Buffer a write; None deletes. Raises QueryError 53200."""
+        """Buffer a write, or a deletion if `value` is None. Raises QueryError 53200."""
         values = self.values
         size = 0 if value is None else len(value)
         known = key in values
@@ -164,13 +168,13 @@ class WriteBuffer:
         if self._around or self._views or self.hidden is not None:
             self._remember(key)
         if known and before is None:
-            del values[key]  # a row that is inserted again takes the last place, where scans of own rows give it
+            del values[key]  # move a reinserted row to the end, which is where scans of own rows return it
             self.rewrites = True
         values[key] = value
         self.changes += 1
 
     def set_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Buffer writes, all or none. Raises QueryError 53200."""
+        """Buffer writes atomically. Raises QueryError 53200."""
         size = largest = 0
         for key, value in writes:
             length = 0 if value is None else len(value)
@@ -195,7 +199,7 @@ class WriteBuffer:
         self.changes += 1
 
     def keep(self, keys: Collection[bytes]) -> None:
-        """Count keys whose values a file keeps until the commit. Raises QueryError 53200."""
+        """Account for keys whose values are stored in a file until the commit. Raises QueryError 53200."""
         size = len(keys) * STREAMED_BYTES + sum(map(len, keys))
         self._grant(self._size + size)
         self._size += size
@@ -203,14 +207,17 @@ class WriteBuffer:
         self.changes += 1
 
     def keep_only(self, count: int) -> None:
-        """`count` keys are left of those without a value here, and those that statements must not see."""
+        """Shrink the memory charged for keys without a buffered value to `count` keys, plus the hidden writes."""
         kept = min(self._kept, (count + sum(len(one.recent) for one in self.all_hidden())) * STREAMED_BYTES)
         self._size -= self._kept - kept
         self._kept = kept
         self._give_spare()
 
     def _grant(self, size: int) -> bool:
-        """Have room for `size` bytes in all; whether that took more memory. Raises QueryError 53200."""
+        """Ensure that `size` bytes are reserved in total.
+
+        Return whether more were reserved. Raises QueryError 53200.
+        """
         if size <= self._granted:
             return False
         more = size - self._granted + GRANT_BYTES
@@ -220,14 +227,14 @@ class WriteBuffer:
 
     @property
     def large(self) -> bool:
-        """Whether the writes here are so many that they should become intents.
+        """Whether the buffered writes are large enough to be streamed as intents.
 
-        One value, however large, is written once by COMMIT, and twice as an intent.
+        The largest value is not counted, because COMMIT writes it once, whereas an intent is written twice.
         """
         return self._memory.is_large(self._size - self._kept - self._largest)
 
     def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
-        """Drop writes that have become intents. None of the `new` keys was an intent before."""
+        """Drop writes that have become intents. `new` lists the keys that had no intent before."""
         while self._scans:
             self._scans[-1].copy_rest()
         self._forget_order()
@@ -249,7 +256,7 @@ class WriteBuffer:
         self._ordered = self._unordered = None
 
     def _in_order(self) -> SortedList:
-        """All keys in order. It yields."""
+        """Return all keys in sorted order. May yield."""
         ordered, unordered = self._ordered, self._unordered
         if ordered is None or unordered is None:
             ordered = self._ordered = _sorted_list(self.values)
@@ -268,25 +275,25 @@ class WriteBuffer:
             self._granted -= spare
 
     def position(self) -> int:
-        """A point to come back to; the undo log is kept from the first one on."""
+        """Return the current undo position. The first call starts the undo log."""
         if self.undo is None:
             self.undo = UndoLog()
         return self.undo.spilled + len(self.undo.recent)
 
     def undo_to(self, position: int) -> None:
-        """Take back the writes made after `position`, as far as they are not streamed."""
+        """Undo the writes made after `position`, except those that were already streamed."""
         undo = self.undo
         assert undo is not None, "a position was given"
         while len(undo.recent) > max(0, position - undo.spilled):
             yield_point()
             key, existed, value = undo.recent.pop()
-            self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # as `set` has counted it
+            self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # matches the accounting in `set`
             self._set_back(key, existed, value)
         self._largest = min(self._largest, self._size)
         self._give_spare()
 
     def restore(self, entry: Undo) -> None:
-        """Carry out a spilled entry of the undo log. An earlier value comes back here. Raises QueryError 53200."""
+        """Apply a spilled undo entry. An earlier value returns to the buffer. Raises QueryError 53200."""
         key, existed, value = entry
         if existed:
             size = self._size + WRITE_BYTES + len(key) + len(value or b"")
@@ -302,7 +309,7 @@ class WriteBuffer:
                 unordered.append(key)
             elif not unordered:
                 ordered.remove(key)
-            elif unordered.pop() != key:  # as a rule, the newest key is the first to be taken back
+            elif unordered.pop() != key:  # normally the newest key is undone first
                 self._forget_order()
         if existed:
             self.values[key] = value
@@ -310,7 +317,10 @@ class WriteBuffer:
             self.values.pop(key)
 
     def in_span(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes | None]]:
-        """The writes on keys of [start, end) that the statement sees, in order. None is made until all are read."""
+        """Iterate in key order over the writes in [start, end) that the statement sees.
+
+        Do not write while iterating.
+        """
         if not self.values:
             return
         for key in self._in_order().irange(start, end, (True, False)):
@@ -319,20 +329,20 @@ class WriteBuffer:
                 yield key, value
 
     def touches(self, start: bytes, end: bytes) -> bool:
-        """Whether there are any."""
+        """Whether the statement sees any write in [start, end)."""
         return bool(self.values) and next(self.in_span(start, end), None) is not None
 
-    # ---- what statements see ---------------------------------------------------------------------
+    # ---- visibility of own writes ----------------------------------------------------------------
 
     def seen(self, key: bytes) -> Before:
-        """The write to `key` that the running statement sees."""
+        """Return the write to `key` that the running statement sees."""
         before = None if self.hidden is None else self.hidden.get(key)
         if before is not None:
             return before
         return (True, self.values[key]) if key in self.values else (None, None)
 
     def seen_intents(self, intents: dict[bytes, bytes | None]) -> None:
-        """Take back in `intents` what the statement that runs now does not see of them."""
+        """Modify `intents` in place, reverting the writes that the running statement must not see."""
         hidden = self.hidden
         if hidden:
             for key in list(intents):
@@ -343,36 +353,36 @@ class WriteBuffer:
                     del intents[key]
 
     def all_hidden(self) -> list[HiddenWrites]:
-        """`hidden` of the statement that runs now, of those around it and of cursors, where these hide anything."""
+        """Return the non-empty hidden writes of the running statement, the enclosing statements, and open cursors."""
         return [hidden for hidden in (*self._around, *self._views, self.hidden) if hidden]
 
     def open_view(self) -> HiddenWrites:
-        """A table for `hidden` that notes all writes from now on, until `close_view`."""
+        """Return a `HiddenWrites` that records all writes from now until `close_view`, for use as `hidden`."""
         view = HiddenWrites() if self.hidden is None else self.hidden  # it sees what the running statement sees
         self._views.append(view)
         return view
 
     def close_view(self, view: HiddenWrites) -> None:
-        """Forget a view that nobody reads by any more."""
+        """Stop recording writes in a view that is no longer used."""
         self._views.remove(view)
 
     def hide(self) -> None:
-        """Hide later writes from the running statement. The statements of its functions see them."""
+        """Hide later writes from the running statement. Statements in the functions that it calls still see them."""
         if self.hidden is None:
             self.hidden = HiddenWrites()
 
     def enter(self) -> None:
-        """Statements inside the current one begin. Each sees all that was written before it."""
+        """Enter a level of nested statements. Each of them sees all earlier writes."""
         self._around.append(HiddenWrites() if self.hidden is None else self.hidden)
         self.hidden = None
 
     @property
     def is_nested(self) -> bool:
-        """Whether the statement that runs now was started by another one."""
+        """Whether the running statement was started by another statement."""
         return bool(self._around)
 
     def leave(self) -> None:
-        """The statement around them goes on, and sees what it saw before."""
+        """Return to the enclosing statement, which sees the same writes as before."""
         self.hidden = self._around.pop()
 
     def _remember(self, key: bytes) -> None:
@@ -383,27 +393,27 @@ class WriteBuffer:
             self.hidden.note(key, before)
 
     def forget(self) -> None:
-        """The transaction has ended: its memory is others'."""
+        """Release the buffer's memory reservation when the transaction ends."""
         self._memory.give(self._granted - FREE_BYTES)
         self._granted, self.hidden = FREE_BYTES, None
         self._forget_order()
 
 
 class SpanWrites:
-    """The writes in a span, as the running statement saw them when its scan began. It has to be closed.
+    """The own writes in a span, as the running statement saw them when its scan started. It must be closed.
 
-    They are copied in growing pages, so that a scan which stops early does not pay for all of them.
+    The writes are copied in growing pages, so that a scan that stops early does not pay for all of them.
     """
 
     def __init__(self, buffer: WriteBuffer, start: bytes, end: bytes, goal: int, *, reverse: bool) -> None:
-        """It may yield."""
+        """Copy the first page of writes. May yield."""
         self._buffer = buffer
         self._start = start
         self._end = end
         self._reverse = reverse
         self._hidden = buffer.hidden
         self._later: HiddenWrites | None = None
-        """What has been written since the scan began. None once the rest of the span is copied."""
+        """The writes made since the scan started. None once the rest of the span has been copied."""
         self._page = max(goal, FIRST_PAGE)
         self._copied: Sequence[tuple[bytes, bytes | None]] = ()
         if self._copy_page():
@@ -412,11 +422,11 @@ class SpanWrites:
             buffer._scans.append(self)
 
     def next_part(self, start: bytes, end: bytes, most: int) -> Bounds:
-        """The beginning of the span's unread rest, with `most` writes at most. It may yield."""
+        """Return the leading part of the unread range [start, end) that contains at most `most` writes. May yield."""
         if not self._copied:
             return start, end
         self._start, self._end = start, end
-        if self._later:  # or it would note all further writes
+        if self._later:  # otherwise it would have to record all further writes
             self.copy_rest()
         elif self._later is not None and self._place(end) - self._place(start) <= 1:
             self._page *= 4
@@ -424,22 +434,22 @@ class SpanWrites:
                 self.close()
         first, behind = self._place(start), self._place(end)
         if self._later is not None:
-            most = min(most, behind - first - 1)  # the last write of a page only marks how far the page reaches
+            most = min(most, behind - first - 1)  # the last write of a page only marks the page's end
         if behind - first <= most:
             return start, end
         return (self._copied[behind - most][0], end) if self._reverse else (start, self._copied[first + most][0])
 
     def within(self, low: bytes, high: bytes) -> Sequence[tuple[bytes, bytes | None]]:
-        """The writes within the current part, in order."""
+        """Return the writes within the current part, in order."""
         return self._copied[self._place(low) : self._place(high)] if self._copied else ()
 
     def copy_rest(self) -> None:
-        """Become independent of the buffer. It may yield."""
+        """Copy all remaining writes, so that the scan no longer depends on the buffer. May yield."""
         self._copied = frozen(self._unread(reverse=False))
         self.close()
 
     def close(self) -> None:
-        """Stop following the buffer."""
+        """Stop tracking the buffer's changes."""
         if self._later is not None:
             self._buffer.close_view(self._later)
             self._buffer._scans.remove(self)
@@ -469,6 +479,6 @@ class SpanWrites:
 def _sorted_list(keys: Collection[bytes]) -> SortedList:
     left = iter(sorted_keys(keys))
     made = SortedList(islice(left, KEYS_MAX))
-    for key in left:  # `update` would sort them all again, in one call
+    for key in left:  # `update` would re-sort all keys without yielding
         made.add(key)
     return made

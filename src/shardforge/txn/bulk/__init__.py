@@ -1,8 +1,8 @@
-"""This package carries writes that are too large for one log entry, or for memory.
+"""Handles writes that are too large for one log entry or for memory.
 
-`streaming` writes a large transaction's rows as intents long before its COMMIT, and `streamed` knows these intents.
-`loaded` holds the rows of a large COPY, which become sorted files; `ingest` links such files into the
-shards, and `pieces` sends them through the logs.
+`streaming` writes a large transaction's rows as intents before its COMMIT, and `streamed` tracks those intents.
+`loaded` handles the rows of a large COPY, which become sorted files. `ingest` links sorted files into the shards, and
+`pieces` replicates them through the Raft logs.
 
-Invariant: no other transaction sees streamed intents before their COMMIT.
+Invariant: no other transaction sees streamed intents before their transaction commits.
 """

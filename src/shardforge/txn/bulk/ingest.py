@@ -1,17 +1,18 @@
-"""Sorted files of new versions on their way into the shards.
+"""Ingests sorted files of new row versions into the shards.
 
-The versions are of keys that nobody can name before a later commit: a new index, a rewritten table, a table that is
-being loaded or restored. So nothing is locked or validated. But whoever reads versions by their time (backups,
-change feeds, readers on other nodes) must not pass the files' timestamp before they are linked: a pending commit
-without keys stands for them.
+The keys belong to an object that no other transaction can access until a later commit: a new index, a rewritten table,
+or a table that is being loaded or restored. So nothing is locked or validated. However, consumers that read versions by
+timestamp (backups, change feeds, readers on other nodes) must not advance past the files' timestamp before the files
+are linked. A pending commit without keys holds them back:
 
-    Prewrite in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
+    Prewrite in each shard -> allocate the timestamp -> write files -> replicate pieces -> Ingest -> drop the commit
 
-Readers and writers of keys pass that commit, so the versions are *backdated*: others have their timestamp, and later
-ones, before they arrive. `moment` has the guards that this needs, so its callers need none.
+That pending commit does not block readers or writers of keys, so the versions are *backdated*: other transactions can
+use their timestamp, and later ones, before the versions arrive. `moment` provides the safeguards that this requires, so
+its callers need none of their own.
 
-When a shard changes hands meanwhile its part is refused, and all is done again with another timestamp. What was linked
-already stays: the same rows at two moments.
+If a shard's leader changes meanwhile, the shard rejects its part and everything is retried with a new timestamp. Files
+that were already linked remain, so the same rows then exist at two timestamps.
 """
 
 from __future__ import annotations
@@ -37,11 +38,11 @@ from shardforge.txn.rows import Isolation
 AGAIN_SECONDS: Final = 0.1
 
 Write = Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
-"""Writes the files for a timestamp, none of which has keys on both sides of a boundary."""
+"""Writes the files for a timestamp. No file may cross any of the given shard boundaries."""
 
 
 async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[Bounds], write: Write) -> None:
-    """Have files written whose keys are in `spans` (the last key included), and link them. They are removed then.
+    """Call `write` to produce files within `spans` (whose end keys are inclusive), link them, and delete them.
 
     Raises: ConsensusError 57P03, StorageError 53100.
     """
@@ -54,18 +55,18 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[B
 
 
 async def repeated[T](coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]) -> T:
-    """The result of the first attempt that raises no RefusedError. Raises: as `ingest`."""
+    """Retry `attempt` while it raises RefusedError, and return its result. Raises the same errors as `ingest`."""
     for number in range(ATTEMPTS_MAX):
         coordinator.check_room()
         with suppress(RefusedError):
             return await attempt()
-        coordinator.check_room()  # before the pause, in which the files that are given up make room
+        coordinator.check_room()  # check before the backoff, during which the abandoned files free their space
         await unpatched.sleep(AGAIN_SECONDS * number)
-    raise ConsensusError("the shards did not take the rows", hint="Try again in a moment.")
+    raise ConsensusError("the shards repeatedly rejected the ingested rows", hint="Try again in a moment.")
 
 
 class Moment:
-    """A timestamp that versions may still get, in some shards."""
+    """A timestamp at which versions can still be written to a set of shards."""
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, timestamp: Timestamp, shards: Collection[Shard]) -> None:
         self.timestamp = timestamp
@@ -75,7 +76,7 @@ class Moment:
         self._shards = shards
 
     async def link(self, blocking: Blocking, files: Sequence[SortedFile]) -> None:
-        """Link files of versions of that time, and remove them. Raises: RefusedError."""
+        """Link files of versions at this timestamp into their shards, and delete them. Raises RefusedError."""
         for file in files:
             shard = self._coordinator.router.shard_of(file.first)
             if shard not in self._shards:
@@ -85,7 +86,7 @@ class Moment:
             await remove(blocking, file.path)
 
     async def write(self, writes: Sequence[KeyValue]) -> None:
-        """Store sorted rows as versions of that time, where they are too few for a file. Raises: RefusedError."""
+        """Store sorted rows as versions at this timestamp, when they are too few for a file. Raises RefusedError."""
         for shard in self._shards:
             first, behind = (bisect_left(writes, (bound,)) for bound in shard.descriptor.span.bounds)
             if first < behind:
@@ -96,14 +97,14 @@ class Moment:
 
 @asynccontextmanager
 async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[Moment]:
-    """Allocate a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans.
+    """Allocate a timestamp. Until the context exits, readers by timestamp cannot advance past it in these spans.
 
-    Every snapshot that is taken afterwards sees what was written, at any replica. An earlier one must not read it.
+    Every snapshot taken afterwards sees the written versions, at any replica. An earlier snapshot must not read them.
     """
     transaction, router = coordinator.begin(Isolation.READ_COMMITTED), coordinator.router
-    transaction.row_locks.abandoned = True  # the statement may be cancelled amid any call
+    transaction.row_locks.abandoned = True  # the statement may be cancelled during any call
     floor = coordinator.oracle.last
-    coordinator.snapshots.pin(floor)  # a later deletion must not be collected before the version that it hides has come
+    coordinator.snapshots.pin(floor)  # retain later tombstones until the versions that they hide have arrived
     try:
         while True:
             shards = {part[0]: None for start, last in spans for part in router.shards_of(start, last + b"\x00")}
@@ -115,5 +116,5 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
     finally:
         coordinator.snapshots.unpin(floor)
         await transaction.rollback()
-    # Statements share the last timestamp, and a follower without the versions may be open at that one (rule R10).
+    # Statements share the last timestamp, and a follower may be serving it without the versions (rule R10).
     await coordinator.oracle.next()

@@ -1,17 +1,17 @@
-"""Rows that become files when their transaction commits: those of a large COPY, beside rows that others use.
+"""Commits the rows of a large COPY as sorted files, into a table that other transactions are using.
 
-Somebody else has the rows (`sql.bulk`). The transaction knows their keys, and has locked and prewritten them
-as any others. What differs is what lies between its timestamp and the end:
+`sql.bulk` holds the rows. The transaction knows only their keys, which it locks and prewrites like any others. The
+commit differs after the timestamp is allocated:
 
-    timestamp -> files of versions of that time -> PrepareFile and the pieces, in each shard -> CommitRecord -> Link
+    timestamp -> write files at that timestamp -> PrepareFile and pieces in each shard -> CommitRecord -> Link
 
-The timestamp is reserved before: the others are below it until the files are linked, so who reads at one of them does
-not wait. Only who comes when it took longer than expected does, and who wants one of the new keys as it is now.
-No leader frees a lock of the transaction before the oracle has reached that timestamp.
+The timestamp is reserved in the future. Other timestamps stay below it until the files are linked, so their readers do
+not wait. A reader waits only if the load takes longer than estimated, or if it wants the newest version of a loaded
+key. No leader releases a lock of the transaction before the oracle has reached the reserved timestamp.
 
-A file is one intent, on its first key, so a crash leaves an orphan that its leader settles (rule R5). Until a file is
-linked the engine has none of its rows, so readers of its keys wait for that. When a leader changes before the decision,
-all pending commits and files are taken back, and the files are made again with a new timestamp.
+Each file is a single intent on its first key, so a crash leaves an orphan that the leader resolves (rule R5). The
+engine has none of a file's rows until the file is linked, so readers of its keys wait for that. If a leader changes
+before the decision, all pending commits and files are withdrawn, and the files are rewritten with a new timestamp.
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ if TYPE_CHECKING:
 
 
 UNREAD: Final = b""
-"""The value that the transaction reads under the key of such a row: the row is there, and its values are elsewhere."""
+"""The placeholder that the transaction reads for a loaded row. The row exists, but its value is held elsewhere."""
 KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 4_000, small=7)
 AHEAD_MIN_US: Final = 300_000
 AHEAD_A_KEY_US: Final = 4
-"""Making files and sending them takes so long, from the first prewrite to the last link."""
+"""Estimated time per key to write and send the files, from the first prewrite to the last link."""
 AHEAD_MAX_US: Final = WINDOW_US // 2
-"""The oracle's window reaches so far at any time."""
+"""The oracle's timestamp window always extends at least this far ahead."""
 
 
 class Source(NamedTuple):
-    """The holder of the rows."""
+    """The component that holds the loaded rows."""
 
     write: Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
-    """Writes them all as files of versions of that time, none of which has keys on both sides of a boundary."""
+    """Writes all the rows as files of versions at a timestamp. No file crosses any of the given shard boundaries."""
     blocking: Blocking
 
 
 async def announce_loaded(
     coordinator: Coordinator, transaction: Transaction, streamed: Streamed, shards: Mapping[Shard, Timestamp]
 ) -> Timestamp | None:
-    """Give the leaders the keys to prewrite, and reserve a timestamp for the files. `shards`: as in `RowLocks`.
+    """Send the leaders the keys to prewrite, and reserve a timestamp for the files. `shards` is as in `RowLocks`.
 
-    0: none can be reserved. None: a leader has changed.
+    Return the timestamp, 0 if none can be reserved, or None if a leader has changed.
     """
     step, left = transaction.row_locks.next_step(), iter(streamed.loaded)
     if None in await ask_all(
@@ -86,9 +86,9 @@ async def stage(
     timestamp: Timestamp,
     shards: Collection[Shard],
 ) -> bool:
-    """Have the rows written, and sent to the leaders that have prewritten them. False: a leader has changed.
+    """Write the files, and send them to the leaders that prewrote their keys. Return False if a leader has changed.
 
-    Raises: StorageError; 40001 when that has happened too often.
+    Raises: StorageError, and 40001 after too many attempts.
     """
     source, txn, floor = streamed.source, transaction.id, Timestamp(timestamp - 1)
     assert source is not None, "it has the rows"

@@ -1,4 +1,4 @@
-"""A sorted file on its way through a shard's log, piece by piece, as an entry takes only so much."""
+"""Replicates a sorted file through a shard's Raft log in pieces, because the size of a log entry is limited."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from shardforge.shard.state.command import Command, Piece
 from shardforge.storage.files import off_loop
 
 ATTEMPTS_MAX: Final = 10
-"""Files are made at most so often, while leaders change."""
+"""Maximum number of times that the files are written, when leader changes force retries."""
 PIECE_BYTES: Final = limits.declare(__name__, "PIECE_BYTES", 4 << 20, small=700)
 PIECES_UNDER_WAY: Final = 2
-"""More of them do not stand before others' commands in a shard's log."""
+"""Maximum pieces in flight, which limits how long other commands queue behind them in a shard's log."""
 
 
 class SortedFile(Protocol):
@@ -34,11 +34,11 @@ class SortedFile(Protocol):
 
 
 class RefusedError(Exception):
-    """A shard is led by another node, or has another span."""
+    """The shard's leader or key range has changed, so the caller must retry."""
 
 
 async def count_of(blocking: Blocking, path: str) -> int:
-    """How many pieces a file has. Raises: StorageError."""
+    """Return the number of pieces in a file. Raises StorageError."""
     return await off_loop(blocking, lambda: -(-Path(path).stat().st_size // PIECE_BYTES), "send a file")
 
 
@@ -48,17 +48,17 @@ async def remove(blocking: Blocking, path: str) -> None:
 
 
 async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> None:
-    """Have commands applied under a transaction's pending commit. Raises: RefusedError, StorageError, 57P03."""
+    """Apply commands in a shard under a transaction's pending commit. Raises RefusedError, StorageError and 57P03."""
     try:
         refused = None in await ask_all([(shard, Order(command, txn, step)) for command in commands])
-    except TransactionError as error:  # the pending commit is gone, or another one is sending a file of that name
+    except TransactionError as error:  # the pending commit is gone, or another commit is sending a file of that name
         raise RefusedError from error
     if refused:
         raise RefusedError
 
 
 async def send(shard: Shard, txn: TxnId, blocking: Blocking, path: str, name: bytes, step: int = 0) -> int:
-    """Have all pieces of a file applied under a name; how many they are. Raises: as `order`."""
+    """Replicate all pieces of a file under `name`, and return their number. Raises the same errors as `order`."""
     count = await count_of(blocking, path)
     for first in range(0, count, PIECES_UNDER_WAY):
         numbers = range(first, min(first + PIECES_UNDER_WAY, count))

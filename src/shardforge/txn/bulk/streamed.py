@@ -1,9 +1,10 @@
-"""A large transaction writes intents in its shards, long before its COMMIT.
+"""Tracks the intents that a large transaction writes to its shards before COMMIT.
 
-    written in memory -> more than `sql.transaction_stream_size` -> Stream to each shard -> COMMIT prewrites them all
+    buffer in memory -> exceed `sql.transaction_stream_size` -> Stream to each shard -> COMMIT prewrites them all
 
-Nobody sees them before they are prewritten, and the row locks keep writers away. The transaction itself reads them back
-from the leaders. They outlive a leader as its locks do, by the reclaim.
+Other transactions ignore these intents until they are prewritten, and the row locks exclude other writers. The
+transaction itself reads them back from the leaders. Like its locks, they survive a change of leader through the lock
+reclaim.
 """
 
 from __future__ import annotations
@@ -36,52 +37,56 @@ if TYPE_CHECKING:
 WRITES_A_CALL: Final = limits.declare(__name__, "WRITES_A_CALL", 1_000, small=5)
 """Applying this many writes takes a few milliseconds."""
 CALLS_UNDER_WAY: Final = 2
-"""More commands of one transaction than that do not stand before others' in a shard's log."""
+"""Maximum calls in flight, which limits how long other commands queue behind one transaction in a shard's log."""
 UNWRITTEN_MAX: Final = limits.declare(__name__, "UNWRITTEN_MAX", 20_000, small=5)
 
 
 class Streamed:
-    """The intents of one transaction."""
+    """The streamed intents and bulk-loaded keys of one transaction."""
 
     def __init__(self, client: ShardClient, anchor: bytes) -> None:
         self.anchor = anchor
-        """Where the transaction's record will be."""
+        """The key next to which the commit record will be stored."""
         self.keys: KeyTable[bool] = KeyTable()
-        """Whether the row is there after the transaction; false: deleted."""
+        """Maps each streamed key to True if it has a row, or to False if it was deleted."""
         self.spans = KeySpans()
-        """Where the intents lie that `keys` has forgotten. Only the leaders know which keys there have one."""
+        """Covers the intents that escalation removed from `keys`.
+
+        Only the leaders know which keys in it have an intent.
+        """
         self._unwritten: set[bytes] = set()
-        """Some keys of the spans that were found without one."""
+        """A cache of keys within `spans` that are known to have no intent."""
         self.loaded: KeyTable[None] = KeyTable()
-        """The keys of rows that come in files, made when it commits (`loaded`)."""
+        """The keys of the rows that are written as files at commit (`loaded`)."""
         self.source: Source | None = None
-        """The holder of the loaded rows."""
+        """The component that holds the loaded rows."""
         self.stagings = 0
-        """How often their files have been made."""
+        """The number of times that the files of the loaded rows have been written."""
         self.shards: dict[Shard, Timestamp] = {}
-        """The shards that have some of either, as in `RowLocks`."""
+        """The shards that have intents or loaded keys, in the same form as `RowLocks.shards`."""
         self._client = client
 
     def may_have(self, key: bytes) -> bool:
-        """Whether the key may be written by what is not in memory any more. `values` knows for sure."""
+        """Whether the key may have a write that is no longer buffered. `values` gives the exact answer."""
         return key in self.keys or key in self.loaded or (key not in self._unwritten and self.spans.covers(key))
 
     def may_have_any(self, keys: Sequence[bytes]) -> bool:
-        """Whether `may_have` might hold for one of some keys."""
+        """Whether `may_have` might be true for any of the keys."""
         if self.keys.has_any(keys) or self.loaded.has_any(keys):
             return True
         return self.spans.first_in(min(keys), max(keys) + b"\x00") is not None and any(map(self.may_have, keys))
 
     def forget_keys(self) -> None:
-        """Let spans stand for the keys of the intents. It yields."""
+        """Replace the keys of the intents with covering spans. May yield."""
         self.spans.add(self.keys)
         self.keys.clear()
         self._unwritten.clear()
 
     async def add(self, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
-        """Make the writes intents. It yields. Raises 57P03, 53100, 40001.
+        """Stream the writes as intents. May yield. Raises 57P03, 53100 and 40001.
 
-        They must be in key order, in which the engine takes them fastest. So each shard's writes lie together.
+        The writes must be in key order. The engine applies them fastest that way, and each shard's writes are
+        contiguous.
         """
         sent = 0
         while sent < len(writes):
@@ -94,7 +99,7 @@ class Streamed:
                 sent += sum(map(len, pieces))
 
     async def retract(self, transaction: Transaction, keys: Sequence[bytes]) -> None:
-        """Remove the intents that it may have on a few keys. Raises as `add`."""
+        """Remove any intents of the transaction on a few keys. Raises the same errors as `add`."""
         left = keys
         while left:
             shard = self._client.router.shard_of(left[0])
@@ -112,12 +117,12 @@ class Streamed:
         loaded: Sequence[bytes] = (),
         retracted: Sequence[bytes] = (),
     ) -> bool:
-        """Stream pieces to a shard at once. False: it has another leader by now."""
+        """Stream batches of writes to a shard in parallel. Return False if its leader has changed."""
         locks = transaction.row_locks
         await locks.returned()
         locks.enter(transaction, shard)
         self.shards[shard], step = NO_LOCKS, locks.next_step()
-        locks.abandoned = True  # the statement may be cancelled amid this
+        locks.abandoned = True  # the statement may be cancelled during these calls
         calls = [(shard, Stream(transaction.id, step, self.anchor, piece, loaded, retracted)) for piece in pieces]
         answers = await ask_all(calls)
         for granted in answers:
@@ -128,13 +133,16 @@ class Streamed:
     async def values_in(
         self, transaction: Transaction, shard: Shard, start: bytes, end: bytes, *, reverse: bool
     ) -> Intents:
-        """Its intents in the first part of a shard's span. Raises: as `Shard.ask`."""
+        """Return the transaction's intents in the leading part of a span in one shard. Raises as `Shard.ask` does."""
         lock_epoch = transaction.row_locks.lock_epoch_in(shard.descriptor.span)
         found: Intents = await shard.ask(IntentsIn(transaction.id, lock_epoch, start, end, reverse))
         return found
 
     async def values(self, transaction: Transaction, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """The values of those keys that it has written. Raises 40001 where a leader has taken them back."""
+        """Return the values of those keys that the transaction has written.
+
+        Raises 40001 if a leader has dropped them.
+        """
         found: dict[bytes, bytes | None] = {}
         left: list[bytes] = []
         if len(self._unwritten) > UNWRITTEN_MAX:
@@ -160,7 +168,7 @@ class Streamed:
 
 
 async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequence[bytes], source: Source) -> None:
-    """Let rows with new keys, which `source` has, be written by COMMIT. Raises as `Streamed.add`, and 53200."""
+    """Register new rows held by `source`, for COMMIT to write. Raises the errors of `Streamed.add`, and 53200."""
     coordinator.check_room()
     transaction.writes.keep(keys)
     streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, keys[0])
@@ -170,4 +178,4 @@ async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequenc
     one = router.shard_of(min(keys)) is router.shard_of(max(keys))
     for shard in dict.fromkeys(map(router.shard_of, keys[:1] if one else keys)):
         if shard not in streamed.shards:
-            await streamed.send(transaction, shard, [()])  # it is not split from now on
+            await streamed.send(transaction, shard, [()])  # this keeps the shard from being split

@@ -1,9 +1,11 @@
-"""Writes leave a large transaction's memory as intents, and ROLLBACK TO takes them back.
+"""Streams a large transaction's buffered writes to the shards as intents, and undoes them for ROLLBACK TO.
 
-A key has one intent, which its next write replaces. So what a savepoint or a running statement may still want of it
-goes to a temporary file first.
-Invariant: a write leaves the buffer only when its leader has confirmed it. The buffer covers an intent in doubt until
-then, so a transaction can go on from a savepoint after a statement has failed or was cancelled amid any of this.
+A key has only one intent, which its next write replaces. So any earlier value that a savepoint or a running statement
+may still need is first spilled to a temporary file.
+
+Invariant: a write leaves the buffer only after its leader has acknowledged it. Until then, the buffered write masks an
+intent whose state is unknown. A transaction can therefore continue from a savepoint after a statement has failed or was
+cancelled at any point during streaming.
 """
 
 from __future__ import annotations
@@ -27,13 +29,13 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 KEYS_A_STEP: Final = limits.declare(__name__, "KEYS_A_STEP", 250, small=3)
-"""The earlier values of this many keys are in memory at once."""
+"""Number of keys whose earlier values are held in memory at a time."""
 
 
 async def stream(coordinator: Coordinator, transaction: Transaction, *, everything: bool = False) -> None:
-    """Let what the transaction has written so far be intents; its rows of the catalog only with `everything`.
+    """Stream the transaction's buffered writes as intents. Catalog rows are included only with `everything`.
 
-    Raises as `Streamed.add`, and as a temporary file does.
+    Raises the errors of `Streamed.add` and of temporary files.
     """
     undo, space = None if everything else transaction.writes.undo, coordinator.memory.spill
     if undo is not None and space.lacks_space():
@@ -55,7 +57,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
     if undo is not None:
         await _spill_undo(transaction, undo, space)
     streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, writes[0][0])
-    if everything:  # nothing is read any more
+    if everything:  # the transaction is committing and will not read again
         await streamed.add(transaction, writes)
         return
     new: list[bytes] = Pile()
@@ -68,7 +70,7 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
 
 
 async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: SpillSpace) -> None:
-    """Let a statement go on seeing what it saw: the intents that are about to be replaced, or none."""
+    """Preserve what a statement sees of each hidden key: the intent that is about to be replaced, or its absence."""
     recent = hidden.recent
     keys: list[bytes] = Pile(each(recent))
     for first in range(0, len(keys), KEYS_A_STEP):
@@ -77,13 +79,13 @@ async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: S
         intents = await transaction.intents_on(unknown)
         for key in unknown:
             recent[key] = key in intents, intents.get(key)
-        if not space.lacks_space():  # a DELETE has to go on when the disk is full
+        if not space.lacks_space():  # a DELETE must still work when the disk is full
             hidden.spill(some, space)
         yield_point()
 
 
 async def _spill_undo(transaction: Transaction, undo: UndoLog, space: SpillSpace) -> None:
-    """Move the recent entries to the file, all or none, with the intents that their writes are about to replace."""
+    """Atomically spill the recent undo entries, together with the intents that their writes are about to replace."""
     assert transaction.savepoints is not None, "there is an undo log"
     pieces = []
     first_writes: KeyTable[int] = KeyTable()
@@ -101,9 +103,10 @@ async def _spill_undo(transaction: Transaction, undo: UndoLog, space: SpillSpace
 
 
 async def undo_streamed(transaction: Transaction, position: int) -> None:
-    """Take back the spilled entries of the undo log from a position on, when no recent one is left. It yields.
+    """Undo the spilled undo log entries from `position` on. No recent entry may remain. May yield.
 
-    Raises as `stream`. Nothing may be read or committed then before it is repeated, for this position or a lower one.
+    Raises the same errors as `stream`. After an error, nothing may be read or committed until this has been retried
+    with the same or a lower position.
     """
     writes, undo, streamed = transaction.writes, transaction.writes.undo, transaction.streamed
     assert undo is not None, "there is a savepoint"

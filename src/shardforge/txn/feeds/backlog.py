@@ -1,8 +1,10 @@
-"""The hints that a feed has not handed out yet, in order. Many are kept on disk, so one scan serves any backlog.
+"""Sorts the hints that a feed has not delivered yet. A *hint* is the timestamp and key of a committed row.
 
-    add -> unsorted -> settle -> sorted in memory -> more than watches keep -> a sorted run in a file of its own
+A large backlog spills to disk, so a single catch-up scan is enough for a backlog of any size:
 
-`settle` and `between` yield, and may be cancelled at any point: no hint is lost by that.
+    add -> unsorted -> settle -> sorted in memory -> beyond `HINTS_MAX` -> a sorted run in its own file
+
+`settle` and `between` may yield, and can be cancelled at any point without losing a hint.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ from shardforge.txn.feeds import change_watcher
 
 BLOCK_HINTS: Final = limits.declare(__name__, "BLOCK_HINTS", 1024, small=3)
 RUNS_MAX: Final = limits.declare(__name__, "RUNS_MAX", 16, small=4)
-"""With this many runs, the smaller half is merged into one. Each has an open file, and two blocks in memory."""
+"""At this many runs, the smaller half are merged into one. Each run has an open file and two blocks in memory."""
 
 FIRST: Final = Timestamp(0), b""
 
 
 class _Run:
-    """Sorted hints in a file, which goes with this object."""
+    """Sorted hints in a temporary file, which is deleted together with this object."""
 
     def __init__(self, file: SpillFile, hints: Iterator[Hint]) -> None:
         self.lasts: list[Hint] = []
@@ -52,7 +54,7 @@ class _Run:
     def _block(self, number: int) -> list[Hint]:
         if number not in self._known:
             block = pickle.loads(self._file.read((self._pieces[number],))[0])
-            # A merge looks ahead, so the next reader may begin in the block before.
+            # A merge reads ahead, so the next reader may start in the previous block.
             self._known = {known: some for known, some in self._known.items() if known == number - 1} | {number: block}
         return self._known[number]
 
@@ -68,32 +70,35 @@ class Backlog:
 
     @property
     def count(self) -> int | None:
-        """About how many hints there are; None: more than memory keeps."""
+        """The approximate number of hints, or None if some have spilled to disk."""
         return None if self._runs else len(self._unsorted) + len(self._sorted)
 
     @property
     def is_full(self) -> bool:
-        """Whether `settle` would free memory."""
+        """Whether the hints in memory exceed the limit, so that `settle` would spill them."""
         return len(self._unsorted) + len(self._sorted) > change_watcher.HINTS_MAX
 
     def add(self, hints: Sequence[Hint]) -> None:
-        """Take hints in any order, also those that were added before."""
+        """Add hints in any order. Duplicates are allowed."""
         self._unsorted += hints
 
     def settle(self) -> None:
-        """Sort what was added. Raises: 53100 and 53400 without room on the disk."""
+        """Sort the added hints, spilling them if necessary.
+
+        Raises 53100 and 53400 if there is no disk space for that.
+        """
         if self._unsorted:
             hints = _merged([each(self._sorted), in_order(self._unsorted)])
             if self.is_full:
                 self._runs.append(_Run(self._spill.file(), hints))
-            self._sorted, self._unsorted = Pile(hints), Pile()  # a run has left none of them
+            self._sorted, self._unsorted = Pile(hints), Pile()  # empty if a run has consumed the hints
         if len(self._runs) >= RUNS_MAX:
             runs = sorted(self._runs, key=lambda run: len(run.lasts))
             smaller, larger = runs[: RUNS_MAX // 2], runs[RUNS_MAX // 2 :]
             self._runs = [*larger, _Run(self._spill.file(), _merged([run.since(FIRST) for run in smaller]))]
 
     def between(self, low: Hint, high: Hint, count: int) -> list[Hint]:
-        """After `settle`: the first hints of [low, high), in order and each once."""
+        """Return the first `count` hints in [low, high), sorted and deduplicated. Call `settle` first."""
         at = bisect_left(self._sorted, low)
         found = self._sorted[at : at + count]
         if self._runs:
@@ -101,12 +106,12 @@ class Backlog:
         return found[: bisect_left(found, high)]
 
     def drop(self, until: Timestamp) -> None:
-        """The hints up to a timestamp are not asked for any more."""
+        """Discard the hints up to a timestamp, which will not be requested again."""
         del self._sorted[: bisect_left(self._sorted, (until + 1, b""))]
         self._runs = [run for run in self._runs if run.lasts[-1][0] > until]
 
     def close(self) -> None:
-        """Give the disk space back."""
+        """Release the disk space."""
         self._runs = []
 
 

@@ -1,7 +1,8 @@
-"""A bookmark says which state of a table a saved copy has, so that its owner needs only the later changes.
+"""Defines bookmarks, which identify the state of a table in a saved copy, so that the copy needs only later changes.
 
-It keeps no versions. Each shard checks it instead: by its GC threshold, and by a mark of its history
-(`shard/state/terms.py`). The owner of a bookmark that is refused compares all rows.
+A bookmark does not retain any versions. Instead, each shard validates it against its GC threshold and against a *mark*,
+which identifies a point in the shard's history (`shard/state/terms.py`). If a bookmark is rejected, its owner compares
+all rows.
 """
 
 from __future__ import annotations
@@ -19,21 +20,21 @@ from shardforge.txn.feeds.change_watcher import Keys
 
 
 class Bookmark(msgspec.Struct, frozen=True, array_like=True):
-    """The state of some keys at a timestamp."""
+    """Identifies the state of a set of keys at a timestamp."""
 
     timestamp: Timestamp
     keys: int
-    """A digest of their spans. At a standby, a table's number may come to name other spans."""
+    """A digest of the keys' spans. On a standby, a table's number may later refer to different spans."""
     marks: list[tuple[Bounds, Mark]]
     """The span and the mark of each shard."""
 
     def supersedes(self, earlier: Bookmark | None) -> bool:
-        """Whether it is worth storing. While the shards apply nothing, they go on accepting the earlier one."""
+        """Whether this bookmark is worth storing. The earlier one stays valid as long as the shards apply nothing."""
         return earlier is None or self.marks != earlier.marks
 
 
 async def take_bookmark(client: ShardClient, keys: Keys, timestamp: Timestamp) -> Bookmark | None:
-    """Wait for the keys' commits up to an allocated timestamp, and return its bookmark; None if there can be none."""
+    """Wait for the keys' commits up to an allocated timestamp. Return its bookmark, or None if a shard has no mark."""
     spans = keys.whole()
     answers = await client.ask_over(spans, AskMark(spans, timestamp))
     marks = [(shard.descriptor.span.bounds, answer.mark) for shard, answer in answers if answer.mark is not None]
@@ -41,7 +42,7 @@ async def take_bookmark(client: ShardClient, keys: Keys, timestamp: Timestamp) -
 
 
 async def check_bookmark(client: ShardClient, keys: Keys, bookmark: Bookmark) -> None:
-    """Raise 72000 unless the shards have had the bookmark's state, and still have all changes since."""
+    """Raise 72000 unless the shards' history includes the bookmark's state and they retain all changes since."""
     if bookmark.keys != _digest(keys):
         raise too_old()
     spans = keys.whole()
@@ -51,7 +52,7 @@ async def check_bookmark(client: ShardClient, keys: Keys, bookmark: Bookmark) ->
 
 
 def is_refusal(error: Exception) -> bool:
-    """Whether an error says that the shards cannot name the changes since a timestamp."""
+    """Whether an error means that the shards can no longer list the changes since a timestamp."""
     return isinstance(error, QueryError) and error.sqlstate == "72000"
 
 

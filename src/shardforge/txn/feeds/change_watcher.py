@@ -1,10 +1,12 @@
-"""Learns which keys of a table are committed, by a watch at each of their leaders (`shard.leader.watches`).
+"""Finds out which keys of a table are committed, through a watch at each of its leaders (`shard.leader.watches`).
 
-A new watch may have missed commits: after a change of leaders, a split or a merge, or when the last one had too many
-hints. Its spans are a *gap* then, and a *catch-up scan* asks the shards for what is missing.
+A *watch* collects a *hint*, the timestamp and the key, for each committed row. The watcher *pulls* these hints.
 
-Invariant: every commit after `since` and up to `closed` was delivered at least once, or lies in the gap. A pull may
-fail or be cancelled at any point. One runs at a time.
+A new watch may have missed commits: after a leader change, a split or a merge, or when the previous watch overflowed.
+Its spans then form a *gap*, and a *catch-up scan* reads the missing commits from the shards.
+
+Invariant: every commit after `since` and up to `closed` has been delivered at least once, or is in the gap. A pull may
+fail or be cancelled at any point. Only one pull runs at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = limits.declare(__name__, "HINTS_MAX", 50_000, small=12)
-"""The watches of a watcher share this many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
+"""Total hints that one watcher's watches may hold, though each may hold a quarter. Also a `Backlog`'s memory limit."""
 SPANS_AT_ONCE: Final = 32
 
 
@@ -41,7 +43,7 @@ class Keys(Protocol):
 
 @dataclass(slots=True)
 class _Part:
-    """The spans under one leader, and how far its watch was read."""
+    """The watched spans under one leader, and how far that leader's watch has been read."""
 
     spans: list[Bounds]
     watch: int = 0
@@ -58,11 +60,11 @@ class Gap:
     since: Timestamp
     until: Timestamp
     overflowed: bool
-    """Whether they are known to be many."""
+    """Whether a watch overflowed, so that the gap is known to contain many commits."""
 
 
 class ChangeWatcher:
-    """The watches of one reader of commits. They begin with the first pull. Close it."""
+    """Manages the watches for one reader of commits. They start with the first pull. It must be closed."""
 
     def __init__(
         self,
@@ -86,7 +88,7 @@ class ChangeWatcher:
         self._parts: dict[Shard, _Part] = {}
         self._generation = 0
         self._overflowed = -1
-        """The last watch that was heard to have overflowed."""
+        """The most recent watch that is known to have overflowed."""
         assert coordinator.watches is not None, "stale reads see no changes"
         self._watches = coordinator.watches
         self._number = self._watches.register(self)
@@ -96,24 +98,24 @@ class ChangeWatcher:
         self._watches.unregister(self._number)
 
     def wake(self, overflowed: int) -> None:
-        """A watch has news, or has ended with too many hints."""
+        """Called when a watch has new hints, or has ended because it overflowed."""
         self._overflowed = overflowed or self._overflowed
         self._wake()
 
     def shards_changed(self) -> None:
-        """Ask for a pull if a leader has changed, because its watch has ended without a word."""
+        """Request a pull if a leader has changed, because its watch ended without a notification."""
         if any(shard.retired for shard in self._parts):
             self._wake()
 
     def skip_to(self, timestamp: Timestamp) -> None:
-        """The commits up to a timestamp are known otherwise."""
+        """Skip the commits up to a timestamp, because the caller has them from another source."""
         self.closed, gap = max(self.closed, timestamp), self.gap
         if gap is not None and timestamp > gap.since:
             self.gap = None if timestamp >= gap.until else Gap(gap.spans, timestamp, gap.until, gap.overflowed)
 
     @property
     def backlog(self) -> int | None:
-        """The hints that wait at this node's leaders; None: more than are kept."""
+        """The number of hints waiting at this node's leaders, or None if a watch has overflowed or ended."""
         found = 0
         for part in self._parts.values():
             if part.watch == self._overflowed or (part.here is not None and part.here.ended):
@@ -125,9 +127,10 @@ class ChangeWatcher:
     # ---- hints -----------------------------------------------------------------------------------
 
     async def pull(self, timestamp: Timestamp, pending_max: int | None = None) -> list[bytes] | None:
-        """Deliver the commits up to a timestamp that was allocated, and perhaps later ones.
+        """Deliver the commits up to an allocated timestamp, and possibly later ones.
 
-        With `pending_max` it waits for no commit under way, and returns their keys; None where a shard has more.
+        With `pending_max`, do not wait for pending commits, and return their keys instead. Return None if a shard has
+        more than `pending_max` such keys.
         """
         self._oracle.hear(timestamp)
         nothing = Pulled(0, timestamp, (), False, timestamp, ())
@@ -175,15 +178,15 @@ class ChangeWatcher:
         if answer.hints:
             part.taken += len(answer.hints)
             self._deliver(answer.hints if owns is None else [hint for hint in answer.hints if owns(hint[1])])
-            if part.here is not None:  # another node hears of it with the next pull
+            if part.here is not None:  # a remote leader drops them at the next pull
                 part.here.forget(part.taken)
 
     # ---- gaps ------------------------------------------------------------------------------------
 
     async def catch_up_scan(self) -> AsyncGenerator[list[Hint]]:
-        """The hints of the gap, in no order. After the last ones there is no gap, unless a pull has widened it.
+        """Iterate over the gap's hints, unordered. The gap is then closed, unless a pull has widened it meanwhile.
 
-        Raises 72000 when their versions may be gone.
+        Raises 72000 if their versions may have been garbage collected.
         """
         gap = self.gap
         assert gap is not None, "there is one"
@@ -194,7 +197,7 @@ class ChangeWatcher:
             self.gap = None
 
     async def take_over(self, other: ChangeWatcher, added: list[Bounds]) -> None:
-        """After the first pull: another answers for what lies in the gap, but for some spans."""
+        """After the first pull, let the watcher `other` cover the gap, except for the `added` spans."""
         if self.gap is not None:
             await other.pull(self.gap.until)
             self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
@@ -207,7 +210,7 @@ async def hints_between(
     after: Timestamp,
     until: Timestamp,
 ) -> AsyncGenerator[list[Hint]]:
-    """The commits of some keys in (after, until], in no order. Raises 72000 when their versions may be gone."""
+    """Iterate over the commits in (after, until], unordered. Raises 72000 if their versions may have been collected."""
     await client.ask_over(spans, Close(until, wait=True))
     waiting = deque(spans)
     while waiting:
@@ -225,14 +228,14 @@ async def hints_between(
 
 
 def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
-    """Whether a leader in this process has nothing to tell. Queries pull, and a node may lead many shards."""
+    """Whether a local leader has nothing to report. This shortcut matters, since queries pull from many shards."""
     watch = part.here
     reader = None if watch is None or watch.ended or watch.hints or shard.local is None else shard.reader(timestamp)
     return reader is not None and reader.is_quiet
 
 
 def _joined(spans: Sequence[Bounds]) -> list[Bounds]:
-    """The same keys as spans that do not overlap."""
+    """Merge the spans into sorted, disjoint spans that cover the same keys."""
     found: list[Bounds] = []
     for start, end in sorted(spans):
         if found and start <= found[-1][1]:

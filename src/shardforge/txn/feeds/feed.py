@@ -1,11 +1,11 @@
-"""A change feed: the commits of a table, in commit order, with resolved timestamps. It runs in any process.
+"""Implements a change feed: a table's commits in commit order, with resolved timestamps. It can run in any process.
 
-A `ChangeWatcher` tells the timestamps and keys, and a `Backlog` orders them. The values are read from the versions in
-the store, which the feed pins from where it stands. A timestamp is *resolved* when every commit of the table at or
-below it has been handed out.
+A `ChangeWatcher` supplies *hints*, the timestamps and keys of committed rows, and a `Backlog` sorts them. The values
+are read from the stored versions, which the feed pins from its current position onward. A timestamp is *resolved* when
+every commit to the table at or below it has been delivered.
 
-Invariant: changes come in the order of (commit timestamp, key), each once, and none at or below a resolved timestamp
-that was told before.
+Invariant: changes are delivered exactly once, ordered by (commit timestamp, key), and never at or below a resolved
+timestamp that was already reported.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from shardforge.txn.point_reads import values_at
 from shardforge.txn.remote_filter import IndexKeys
 
 BATCH = limits.declare(__name__, "BATCH", 250, small=3)
-"""This many keys are read twice between two yields: some milliseconds."""
+"""Number of keys whose old and new values are read between two yields, which takes a few milliseconds."""
 COALESCE_SECONDS = 0.005
-"""Commits of so short a time are read together."""
+"""Commits that arrive within this interval are read together."""
 
 
 class Change(NamedTuple):
-    """One key's change by one commit."""
+    """The change that one commit made to one key."""
 
     timestamp: Timestamp
     key: bytes
@@ -48,12 +48,12 @@ class Change(NamedTuple):
 
 
 class Feed:
-    """The changes of some keys. Close it: until then, it keeps the versions from its position on."""
+    """A stream of the changes to a set of keys. It pins the versions from its position onward until it is closed."""
 
     def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, spill: Spill) -> None:
         self.coordinator = coordinator
         self.position = since
-        """Everything up to here has been handed out."""
+        """All changes up to this timestamp have been delivered."""
         self._backlog = Backlog(spill)
         self._watcher = ChangeWatcher(coordinator, keys, since, self._backlog.add, self.wake)
         self._has_news = False
@@ -62,7 +62,10 @@ class Feed:
 
     @classmethod
     async def open(cls, coordinator: Coordinator, keys: Keys, spill: Spill, since: Timestamp | None = None) -> Feed:
-        """The changes after a timestamp, which begin with a scan; None: after a moment within this call."""
+        """Open a feed of the changes after `since`, which starts with a catch-up scan.
+
+        If `since` is None, start now.
+        """
         feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, spill)
         try:
             await feed._watcher.pull(feed.position, 0)
@@ -75,7 +78,7 @@ class Feed:
         return feed
 
     def close(self) -> None:
-        """Let go of old versions."""
+        """Close the watches, and unpin the old versions."""
         self._watcher.close()
         self._backlog.close()
         self.coordinator.snapshots.unpin(self.position)
@@ -87,20 +90,20 @@ class Feed:
 
     @property
     def backlog(self) -> int | None:
-        """How many changes are known in this process to wait; None: more than memory keeps."""
+        """The number of undelivered changes known to this process, or None if they exceed the memory limit."""
         there, here = self._watcher.backlog, self._backlog.count
         return None if there is None or here is None else there + here
 
     async def wait(self, seconds: float) -> None:
-        """Return when something was committed, a moment later, or after `seconds`."""
+        """Wait until shortly after something has been committed, or for at most `seconds`."""
         if self._has_news or self._backlog.count != 0 or self._watcher.gap or await self._news.wait(seconds):
             await unpatched.sleep(COALESCE_SECONDS)
         self._has_news = False
 
     async def switch_to(self, keys: Keys, added: list[Bounds]) -> None:
-        """Read other keys from where it stands. Only the spans that are new among them are scanned.
+        """Switch to different keys at the current position. Only the `added` spans need a catch-up scan.
 
-        A feed in which this has failed can only be closed.
+        If this fails, the feed must be closed.
         """
         old = self._watcher
         self._watcher = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self.wake)
@@ -112,7 +115,7 @@ class Feed:
             old.close()
 
     async def fill(self, until: Timestamp, *, any_number: bool = True) -> None:
-        """Find all commits up to an allocated timestamp. Without `any_number` it may raise UnknownChangesError."""
+        """Collect all commits up to an allocated timestamp. Unless `any_number`, too many raise UnknownChangesError."""
         await self._watcher.pull(until)
         if not any_number and self.position < until and self.backlog is None:
             raise UnknownChangesError
@@ -130,11 +133,11 @@ class Feed:
                             raise UnknownChangesError
 
     async def due(self, until: Timestamp) -> list[Hint]:
-        """After `fill`: the next BATCH hints up to its timestamp, or all. The last commit among them may have more."""
+        """After `fill`, return up to BATCH of the next hints through `until`. The last commit may be incomplete."""
         return await self._between(behind(self.position), behind(until))
 
     async def hints(self, low: Hint, high: Hint) -> AsyncIterator[list[Hint]]:
-        """After `fill`: the hints of [low, high) in order, BATCH at a time."""
+        """After `fill`, iterate over the hints in [low, high) in order, BATCH at a time."""
         while some := await self._between(low, high):
             yield some
             low = some[-1][0], some[-1][1] + b"\x00"
@@ -144,7 +147,7 @@ class Feed:
         return await run_preemptible(self._backlog.between, low, high, BATCH)
 
     def advance(self, position: Timestamp) -> None:
-        """The changes up to a timestamp are handed out."""
+        """Record that all changes up to `position` have been delivered."""
         if position > self.position:
             self.coordinator.snapshots.pin(position)
             self.coordinator.snapshots.unpin(self.position)
@@ -153,12 +156,12 @@ class Feed:
 
 
 def behind(timestamp: Timestamp) -> Hint:
-    """The bound behind all hints of a timestamp."""
+    """Return the exclusive upper bound of all hints at a timestamp."""
     return Timestamp(timestamp + 1), b""
 
 
 async def changes(feed: Feed, until: Timestamp | None = None) -> AsyncIterator[list[Change]]:
-    """Batches of all commits up to an allocated timestamp, or up to now. Afterwards `feed.position` is resolved."""
+    """Iterate over all changes up to an allocated timestamp, or up to now. Afterwards `feed.position` is resolved."""
     until = until or await feed.coordinator.oracle.next()
     await feed.fill(until)
     async for hints in feed.hints(behind(feed.position), behind(until)):
@@ -169,7 +172,7 @@ async def changes(feed: Feed, until: Timestamp | None = None) -> AsyncIterator[l
 
 
 async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Change]:
-    """The changes of the hints, by one call for each shard unless the rows are large."""
+    """Read the old and new values for the hints, with one call per shard unless the rows are large."""
     values: dict[Hint, tuple[bytes | None, bytes | None]] = {}
     while len(values) < len(hints):
         wanted: dict[Shard, list[Hint]] = defaultdict(list)
@@ -185,7 +188,7 @@ async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Chang
 async def rows_at(
     coordinator: Coordinator, keys: IndexKeys, at: Timestamp
 ) -> AsyncGenerator[list[tuple[bytes, bytes]]]:
-    """The keys and values that are there at a timestamp whose versions are kept."""
+    """Iterate over the keys and values as of a timestamp, whose versions must still be retained."""
     transaction = coordinator.begin_past(at)
     try:
         async with aclosing(transaction.scan_index(keys)) as chunks:
@@ -199,21 +202,21 @@ class Net(NamedTuple):
     """The net changes between two timestamps."""
 
     keys: list[bytes]
-    """All keys that were written, also those that hold at the end what they held at first."""
+    """All keys that were written, including those whose final value equals their original one."""
     old: list[bytes]
-    """Values that are gone."""
+    """The values that were deleted or replaced."""
     new: list[bytes]
     until: Timestamp
 
 
 class UnknownChangesError(Exception):
-    """More has changed than watches keep, or than the caller takes."""
+    """There are more changes than the watches can hold, or than the caller accepts."""
 
 
 class NetChanges:
-    """A feed's changes for somebody who has the table's state at `since`. Close it: it keeps versions.
+    """Computes a feed's net changes for a caller that has the table's state at `since`. It pins versions until closed.
 
-    A question may fail or be cancelled at any point. The next one then has its changes too.
+    A call to `up_to` may fail or be cancelled at any point. The next call then includes its changes too.
     """
 
     def __init__(self, feed: Feed) -> None:
@@ -221,24 +224,25 @@ class NetChanges:
         self._feed = feed
         self._snapshots = feed.coordinator.snapshots
         self._keys: MutableMapping[bytes, None] = {}
-        """Written between `since` and where the feed stands."""
+        """The keys written between `since` and the feed's position."""
         self._snapshots.pin(self.since)
 
     def close(self) -> None:
-        """Close the feed, and let go of old versions."""
+        """Close the feed, and unpin the old versions."""
         self._feed.close()
         self._snapshots.unpin(self.since)
 
     @property
     def backlog(self) -> int | None:
-        """How many keys are known in this process to have changed; None: more than watches keep."""
+        """The number of changed keys known to this process, or None if they exceed what the watches can hold."""
         waiting = self._feed.backlog
         return None if waiting is None else waiting + len(self._keys)
 
     async def up_to(self, until: Timestamp, *, any_number: bool = True, bytes_max: float = math.inf) -> Net:
-        """The changes up to a timestamp that was given before, or up to a later one that a failed question named.
+        """Return the net changes up to an allocated timestamp, or up to a later one that a failed call requested.
 
-        It may raise UnknownChangesError without `any_number`, and does when it has read more than `bytes_max`.
+        Raises UnknownChangesError after reading more than `bytes_max`, or if there are too many changes and
+        `any_number` is false.
         """
         feed, coordinator = self._feed, self._feed.coordinator
         await feed.fill(until, any_number=any_number)
@@ -266,7 +270,7 @@ class NetChanges:
         self._keys = roomy(self._keys)
 
     def taken(self) -> None:
-        """The last answer is in the state now: `since` is where it ends."""
+        """Record that the caller has applied the last result, and advance `since` to its end."""
         self._snapshots.pin(self._feed.position)
         self._snapshots.unpin(self.since)
         self.since, self._keys = self._feed.position, {}

@@ -1,11 +1,13 @@
-"""Reads the commits between two timestamps as pairs of the engines, over all shards. Backups are made of these.
+"""Reads the row versions between two timestamps from all shards as raw engine pairs, for backups.
 
-    protect versions from T on  ->  every commit at or below T is applied  ->  pages of pairs, in key order
+Reading the state at a timestamp T takes three steps:
 
-After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
-versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
-it (`txn/feeds/protected_timestamps.py`). A page of changes walks only over the keys that each shard has noted as
-changed (`storage/changes.py`).
+    protect versions from T onward  ->  wait until all commits up to T are applied  ->  read pages of pairs in key order
+
+After the second step, no pending commit or intent can affect what is visible at T. A page is then a plain scan of
+stored versions, regardless of which node leads the shard or serves the request. A read is rejected if no protected
+timestamp covers it (`txn/feeds/protected_timestamps.py`). An incremental read scans only the keys that each shard has
+recorded as changed (`storage/changes.py`).
 """
 
 from __future__ import annotations
@@ -28,51 +30,51 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps, keeps
 
 PAIRS_A_TURN: Final = limits.declare(__name__, "PAIRS_A_TURN", 1000, small=7)
-"""About a millisecond of the event loop."""
+"""Number of pairs to read between yields, which takes about a millisecond."""
 _EVERYTHING: Final = ((KEY_SPACE_START, KEY_SPACE_END),)
 LOOK_BYTES: Final = limits.declare(__name__, "LOOK_BYTES", 2 << 20, small=700)
-"""A page ends after so much was looked at. Then a worker can take the rest of the shard, however little is wanted."""
+"""A page ends after examining this many bytes, however few match. A worker can then take over the rest of the shard."""
 
 
 class Wanted(NamedTuple):
-    """Versions with after < timestamp <= until: of each key the newest one up to `since`, and all that are later."""
+    """Selects versions with after < timestamp <= until: each key's newest version up to `since`, and all later ones."""
 
     after: Timestamp
-    """0: from the beginning."""
+    """0 selects the whole history."""
     since: Timestamp
     until: Timestamp
 
 
 class Page(NamedTuple):
-    """Pairs of the engines, and the cursor from which to go on; empty: this was the last page."""
+    """A page of engine pairs, and the cursor for the next page. The cursor is empty on the last page."""
 
     pairs: list[Pair]
     cursor: bytes
     passed: float
-    """About which part of all that is stored lies before the cursor."""
+    """The approximate fraction of all stored data that precedes the cursor."""
 
 
 class History:
-    """The history of a running store."""
+    """Reads the version history of a running store."""
 
     def __init__(self, coordinator: Coordinator, protected: ProtectedTimestamps) -> None:
         self._coordinator = coordinator
         self._protected = protected
         self._applied = Timestamp(0)
-        """Every commit at or below it is in the engines."""
+        """Every commit at or below this timestamp has been applied to the engines."""
         self._sizes: list[tuple[Shard, int]] = []
-        """The bytes of each shard when they were last asked for, by which progress is told."""
+        """The last known size of each shard, used to estimate progress."""
 
     async def size_bytes(self) -> int:
-        """About how much all shards hold."""
+        """Return the approximate total size of all shards."""
         answers = await self._coordinator.client.ask_over(_EVERYTHING, Describe())
         self._sizes = [(shard, described.size_bytes) for shard, described in answers]
         return sum(size for _, size in self._sizes)
 
     async def page(self, wanted: Wanted, cursor: bytes, bytes_max: int) -> Page:
-        """Some of the versions that are wanted, in the order of their keys.
+        """Return the next page of the wanted versions, in key order.
 
-        Raises: QueryError 55000 when some of them may be gone.
+        Raises: QueryError 55000 if some of them may have been garbage collected.
         """
         after, since, until = wanted
         place = Place.of(cursor)
@@ -98,16 +100,20 @@ class History:
         return await self.checked(wanted, found, place)
 
     async def is_applied(self, until: Timestamp) -> bool:
-        """Wait until the leaders have every commit up to a timestamp. Return False for one that lies in the future."""
+        """Wait until the leaders have applied every commit up to a timestamp. Return False if it is in the future."""
         await self._apply(until)
         return until <= self._applied
 
     async def checked(self, wanted: Wanted, found: list[Pair], place: Place) -> Page:
-        """The page of pairs that were read up to a place. Raises: QueryError 55000 when some may have been gone."""
+        """Build the page for pairs read up to `place`.
+
+        Raises QueryError 55000 if some may have been garbage collected.
+        """
         after, since, _ = wanted
-        protected = await self._protected.rows()  # afterwards, since another process may remove one at any time
+        # Check after reading, since another process may remove one at any time.
+        protected = await self._protected.rows()
         if not keeps(protected, since, versions=True) or (after and not keeps(protected, after, versions=False)):
-            raise QueryError("the versions of that time are not kept any more", "55000")
+            raise QueryError("the row versions at that timestamp are no longer retained", "55000")
         if place.is_end:
             return Page(found, b"", 1.0)
         return Page(found, place.cursor, self._passed(place))
@@ -126,7 +132,10 @@ class History:
         return before / (total or 1)
 
     async def _portion(self, place: Place, wanted: Wanted) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
-        """Stored versions from a place on, the place behind them, and what is remembered of deletions between."""
+        """Read the next versions from `place`.
+
+        Also return the next position, and the deletion records in that range.
+        """
         shard = self._coordinator.router.shard_of(place.key)
         end = shard.descriptor.span.end
         found: Portion = await shard.ask(self._call(place.engine_key, Place(end).engine_key, wanted))
@@ -150,47 +159,48 @@ class History:
         return ReadPortion(start, end, PAIRS_A_TURN)
 
     async def _apply(self, until: Timestamp) -> None:
-        """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""
+        """Wait until every commit up to a timestamp is in the engines of all current and future leaders."""
         if until > self._applied:
-            until = min(until, await self._coordinator.oracle.next())  # a client names it, and leaders believe it
+            # It comes from a client, and leaders do not validate it.
+            until = min(until, await self._coordinator.oracle.next())
             await self._coordinator.client.ask_over(_EVERYTHING, Close(until, wait=True))
             await self.size_bytes()
             self._applied = max(self._applied, until)
 
 
 class Place(NamedTuple):
-    """Where a walk over all stored versions goes on: at a key, or behind one of its versions."""
+    """A position in a scan of all stored versions: either at the start of a key, or just after one of its versions."""
 
     key: bytes
     version: bytes = b""
-    """The engine's key of the last version that was looked at."""
+    """The engine key of the last version that was examined."""
 
     @classmethod
     def of(cls, cursor: bytes) -> Place:
-        """The place of a cursor. Raises QueryError 22023 for bytes that are none."""
+        """Decode a cursor. Raises QueryError 22023 if it is malformed."""
         if cursor[:1] == b"v" and len(cursor) > 9:
             return cls(mvcc.key_of(cursor), cursor)
         if cursor[:1] not in (b"", b"k"):
-            raise QueryError("not a cursor of the history", "22023")
+            raise QueryError("invalid history cursor", "22023")
         return cls(cursor[1:])
 
     @property
     def is_end(self) -> bool:
-        """Whether no key follows."""
+        """Whether this is the end of the key space."""
         return self.key >= KEY_SPACE_END
 
     @property
     def cursor(self) -> bytes:
-        """The place as bytes."""
+        """The position, encoded as a cursor."""
         return self.version or b"k" + self.key
 
     @property
     def engine_key(self) -> bytes:
-        """The engine's first key from there on."""
+        """The smallest engine key that remains to be read."""
         return self.version + b"\x00" if self.version else b"v" + self.key
 
     def dealt_with(self, until: Timestamp) -> bytes:
-        """The key of which a reader at a timestamp has seen its version already; b"": none."""
+        """Return the current key if its version as of `until` has already been passed, and b"" otherwise."""
         return self.key if self.version and mvcc.seen_by(self.version, until) else b""
 
 

@@ -1,16 +1,17 @@
-"""Backups and replication slots keep versions from the garbage collector by protected timestamps.
+"""Manages protected timestamps, with which backups and replication slots prevent garbage collection of old versions.
 
-Each is a row of the meta shard, where the controller reads it for the horizon of garbage collection. Any process
-may change the rows, so none keeps a copy of them.
+Each is a row in the meta shard, from which the controller computes the garbage collection horizon. Any process may
+change these rows, so no process caches them.
 
-    s hold <name>    since when something is kept, until when, and what
+    s hold <name>    the protected timestamp, its expiry, and what it protects
 
-One that protects *versions* keeps all that readers from its timestamp on need, and the rows of tables that are dropped
-meanwhile. One that protects *deletions* costs almost nothing: old versions go, and only the keys of deleted rows are
-remembered (`t` in `storage.mvcc`). So a backup can bring what has changed since the last one, however old that is.
+Protecting *versions* retains everything that a reader at or after the timestamp needs, including the rows of tables
+that are dropped in the meantime. Protecting only *deletions* costs almost nothing: old versions are collected, and only
+the keys of deleted rows are retained (`t` in `storage.mvcc`). An incremental backup can thus find everything that has
+changed since the previous backup, however old that is.
 
-One that nobody renews ends when it has reached its age. It ends by a commit that removes its row, so that no later
-controller takes it for valid again.
+A protected timestamp expires unless it is renewed. Expiry commits the removal of its row, so that no later controller
+treats it as valid again.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, W
 from shardforge.txn.internal import transact
 
 TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 5.0, small=1.0)
-"""How often the controller looks for rows that have expired or ended."""
+"""How often the controller checks for rows that have expired or were removed."""
 OF_SLOT: Final = "slot "
-"""The names of the rows of replication slots begin so. They end with their slots, and not at a time."""
+"""The name prefix of the rows of replication slots. These do not expire, and are removed with their slots."""
 _PROTECTED_END: Final = prefix_end(PROTECTED_START)
 _CHANGE_LOCK: Final = meta_key("changing holds")
-"""Each change locks this key, so that no protection ends while another one takes over what it has kept."""
+"""Every change locks this key, so that no protection ends while another one is taking over its versions."""
 
 log = logging.getLogger("shardforge.garbage")
 
@@ -51,15 +52,15 @@ class ProtectedTimestamps:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self.ended: list[Callable[[], None]] = []
-        """These are called when `oldest` has a later answer. Only the controller notices other processes' changes."""
+        """Called when the result of `oldest` advances. Only the controller detects changes made by other processes."""
         self._answered = INFINITY
 
     async def rows(self) -> Rows:
-        """The protected timestamps that are in force, by their names."""
+        """Return the current protected timestamps by name."""
         return await transact(self._coordinator, _read)
 
     def rows_here(self) -> Rows:
-        """The same at the controller, without a transaction, which would allocate timestamps in an idle cluster.
+        """Like `rows`, for the controller. It avoids a transaction, which would allocate timestamps in an idle cluster.
 
         Raises: ConsensusError in any other process.
         """
@@ -70,15 +71,15 @@ class ProtectedTimestamps:
         return {_name_of(key): decode_protected(value) for key, value in stored}
 
     async def oldest(self, otherwise: Timestamp) -> Timestamp:
-        """Versions that readers from here on need are kept."""
+        """Return the oldest timestamp whose versions are protected, or `otherwise` if there is none."""
         oldest = _oldest((await self.rows()).values())
         self._answered = min(self._answered, oldest)
         return otherwise if oldest == INFINITY else oldest
 
     async def begin(self, name: str, seconds: float) -> Timestamp:
-        """Keep all versions for so long; return the timestamp from which on they are kept."""
+        """Protect all versions for `seconds`, and return the timestamp from which they are retained."""
         await self._change(name, lambda _, now: self._row(now, now, seconds, versions=True))
-        return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
+        return await self._coordinator.oracle.next()  # any collection beyond this timestamp sees the row
 
     async def keep(
         self,
@@ -90,26 +91,27 @@ class ProtectedTimestamps:
         merged: Merge = lambda _old, new: new,
         must_exist: bool = False,
     ) -> None:
-        """Let one last so long from now on, and keep less. Raises QueryError 55000 when that is gone already.
+        """Protect `timestamp` for `seconds` from now. Raises QueryError 55000 unless it is still protected.
 
-        If there is a row of that name, `merged` makes one of it and of the new one. `must_exist`: there has to be.
+        This renews or narrows an existing protection. If a row with this name exists, `merged` combines it with the new
+        one. With `must_exist`, such a row is required.
         """
 
         def renewed(rows: Rows, now: Timestamp) -> ProtectedTimestamp:
             if not keeps(rows, timestamp, versions=versions) or (must_exist and name not in rows):
-                hint = "It was not heard of for too long. Begin another one."
-                raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
+                hint = "The backup was inactive for too long. Start a new one."
+                raise QueryError("the row versions that the backup needs are no longer retained", "55000", hint=hint)
             row = self._row(timestamp, now, seconds, versions=versions)
             return merged(rows[name], row) if name in rows else row
 
         await self._change(name, renewed)
 
     async def release(self, name: str) -> None:
-        """End a protected timestamp, if it is there."""
+        """Remove a protected timestamp, if it exists."""
         await self._change(name, lambda *_: None)
 
     def job(self) -> Job:
-        """The job that ends the protected timestamps that nobody renews."""
+        """Return the background job that removes expired protected timestamps."""
         return Job("protected timestamps", Lifetime.CONTROLLER, self._expire, TICK_SECONDS)
 
     async def _expire(self) -> None:
@@ -124,7 +126,7 @@ class ProtectedTimestamps:
         return ProtectedTimestamp(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)
 
     async def _change(self, name: str, decide: Callable[[Rows, Timestamp], ProtectedTimestamp | None]) -> None:
-        """Store the row that `decide` makes of the present rows and time; None removes it."""
+        """Store the row that `decide` returns for the current rows and timestamp, or remove it if that is None."""
 
         async def write(transaction: Transaction) -> Rows:
             await lock_protected(transaction)
@@ -145,12 +147,12 @@ class ProtectedTimestamps:
 
 
 async def lock_protected(transaction: Transaction) -> None:
-    """Let no other transaction change a protected timestamp."""
+    """Lock out all other transactions from changing protected timestamps."""
     await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
 
 
 async def write_protected(transaction: Transaction, name: str, row: ProtectedTimestamp | None) -> None:
-    """Store a protected timestamp, after `lock_protected`; None removes it."""
+    """Write a protected timestamp, or remove it if `row` is None. Call `lock_protected` first."""
     key = meta_key("hold", name)
     await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
     if row is None:
@@ -160,7 +162,7 @@ async def write_protected(transaction: Transaction, name: str, row: ProtectedTim
 
 
 def keeps(rows: Rows, timestamp: Timestamp, *, versions: bool) -> bool:
-    """Whether all versions from a timestamp on are kept, or at least the keys of the rows deleted after it."""
+    """Whether `rows` protect all versions from a timestamp onward or, without `versions`, at least the deletions."""
     return any(row.timestamp <= timestamp and (row.versions or not versions) for row in rows.values())
 
 

@@ -1,7 +1,8 @@
-"""Numbers for transactions and row versions, as PostgreSQL's ids, `xmin` and snapshots need them.
+"""Provides PostgreSQL-style transaction ids, `xmin` values and snapshots. The code calls these ids *numbers*.
 
-Nothing has a number until somebody asks. `counter` has the rules and the stored rows, and the controller's `service`
-keeps them. Sessions ask through `client`. docs/internals/transaction-ids.md has the reasons.
+Commits are ordered by timestamps, so a transaction or row version gets a number only on demand. `counter` defines the
+rules and the stored rows, which the controller's `service` maintains. Sessions send their requests through `client`.
+docs/internals/transaction-ids.md explains the design.
 
-Invariant: whatever a snapshot does not see has, or will get, a number that is at least that snapshot's xmin.
+Invariant: anything that a snapshot does not see has, or will get, a number that is at least that snapshot's xmin.
 """

@@ -1,4 +1,4 @@
-"""The questions about numbers. Each may be repeated, and may arrive late."""
+"""Declares the RPCs for transaction numbers. Each may be retried, and may arrive late."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.txn.numbers.counter import Entry, Snapshot
 
 
 class Status(enum.Enum):
-    """What has become of a number."""
+    """The outcome of the transaction with a given number."""
 
     RUNNING = "in progress"
     COMMITTED = "committed"
@@ -28,6 +28,6 @@ NEXT: Final = Method("numbers.next", Timestamp, int, _SECONDS)
 SNAPSHOT: Final = Method("numbers.snapshot", Timestamp, Snapshot, _SECONDS)
 STATUS: Final = Method("numbers.status", int, Status, _SECONDS)
 RUNNING: Final = Method("numbers.running", NOTHING, list[TxnId], _SECONDS / 2)
-"""The controller asks a process which of its transactions have asked for a number, and may still commit."""
+"""The controller asks a process which of its transactions have requested a number and may still commit."""
 HAS_TIMED: Final = Method("numbers.timed", NOTHING, bool, _SECONDS)
-"""It asks whether any of them has a timed number. Only a node of release 0.6.0 may have one."""
+"""The controller asks whether a process runs a transaction with a timestamp-derived number. Only release 0.6.0 can."""

@@ -1,4 +1,4 @@
-"""A process's way to the numbers of its transactions, and to those of row versions."""
+"""Requests the numbers of this process's transactions, and of row versions, from the controller."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from shardforge.txn.states import TxnState
 TIMESTAMPS_A_CALL: Final = limits.declare(__name__, "TIMESTAMPS_A_CALL", 256, small=2)
 CACHED_MAX: Final = limits.declare(__name__, "CACHED_MAX", 20_000, small=3)
 CACHED_NS: Final = 10 * 1_000_000_000
-"""Entries change when the history is thinned, and all processes should soon agree again."""
+"""Lifetime of the cache. Entries change when the history is thinned, and all processes should soon agree again."""
 
 
 class NumberClient:
-    """The client of one store. Waiting raises 57P03 when there is no controller."""
+    """One store's client of the number service. Its requests raise 57P03 if there is no controller."""
 
     def __init__(self, coordinator: Coordinator, calls: Calls, clock: Clock) -> None:
         self._coordinator = coordinator
         self._calls = calls
         self._clock = clock
         self._counted: dict[TxnId, Transaction] = {}
-        """The transactions that have asked for a number, until somebody notices that they have ended."""
+        """The transactions that have requested a number. Finished ones are removed when the controller next asks."""
         self._cached: dict[Timestamp, Entry] = {}
         self._cached_until_ns = 0
         if coordinator.stale is None:
@@ -49,7 +49,7 @@ class NumberClient:
         return False
 
     async def ask[A, R](self, method: Method[A, R], question: A) -> R:
-        """Ask the controller. A store of stale reads tries only once."""
+        """Call the controller, with retries. A store for stale reads tries only once."""
         attempt = partial(self._calls.to_controller, method, question)
         try:
             return await retry(attempt, CONTROLLER_BACKOFF, self._clock, when=self._may_be_answered)
@@ -63,7 +63,10 @@ class NumberClient:
         return True
 
     async def assign(self, transaction: Transaction) -> None:
-        """Give a transaction its number. It is listed here first, so that the controller never takes it for ended."""
+        """Assign a transaction its number.
+
+        It is registered first, so that the controller never assumes it has ended.
+        """
         coordinator = self._coordinator
         if coordinator.stale is not None:
             transaction.number = await self.next_seen()
@@ -73,17 +76,20 @@ class NumberClient:
         transaction.is_counted = True
 
     async def next_seen(self) -> int:
-        """The next number, as far as this store knows it without the controller. No current row has it."""
+        """Return the next number that this store knows of without asking the controller. No current row has it."""
         counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
         return timed_number(self._clock.wall_us()) + 1 if counter is None else counter.next
 
     async def last_cut(self) -> Timestamp:
-        """The timestamp up to which versions have their numbers, so that asking for them takes no commit."""
+        """Return the timestamp up to which versions already have numbers, so that looking them up needs no commit."""
         counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
         return Timestamp(0) if counter is None or counter.cut < counter.floor else counter.cut
 
     async def entries(self, timestamps: Collection[Timestamp], *, keeps: bool) -> dict[Timestamp, Entry]:
-        """The entry that numbers the versions of each timestamp. With `keeps`, later callers may get the same."""
+        """Return the history entry that numbers the versions at each timestamp.
+
+        With `keeps`, use and fill the cache.
+        """
         now_ns = self._clock.monotonic_ns()
         if now_ns > self._cached_until_ns or len(self._cached) > CACHED_MAX:
             self._cached, self._cached_until_ns = {}, now_ns + CACHED_NS

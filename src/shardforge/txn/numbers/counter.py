@@ -1,12 +1,17 @@
-"""The counter of transactions' numbers, and its rows in the meta shard. PURE.
+"""Defines the counter of transaction numbers and its rows in the meta shard. PURE.
+
+The *history* maps commit timestamps to numbers. A transaction that requested a number has its own entry. All other row
+versions are numbered afterwards, in groups: a *cut* at a timestamp assigns one number to all such versions since the
+previous cut.
 
     s numbers counter                 the `Counter`
     s numbers committed <number>      written by that transaction's own commit, so its version has that timestamp
     s numbers aborted <number>
-    s numbers history <timestamp> 0   the number of the transaction that has committed at that timestamp
-    s numbers history <timestamp> 1   a *cut*: the number of all other versions since the cut before
+    s numbers history <timestamp> 0   the number of the transaction that committed at that timestamp
+    s numbers history <timestamp> 1   a cut, and its number
 
-Transactions and cuts get even numbers. The odd number below a cut's is for versions that must match no current row.
+Transactions and cuts get even numbers. The odd number just below a cut's is for versions that must match no current
+row.
 """
 
 from __future__ import annotations
@@ -23,42 +28,42 @@ from shardforge.ids import Timestamp, TxnId
 COUNTER_KEY: Final = meta_key("numbers", "counter")
 HISTORY: Final = meta_key("numbers", "history")
 PRESENT: Final = b"\x01"
-"""The value of a row whose key says everything."""
+"""The value of a row for which only the existence of the key matters."""
 EPOCH: Final = 1 << 32
 LEAST: Final = 3
 """Lower xids have special meanings, in every epoch."""
 FIRST: Final = 1001
 LEAP: Final = 1 << 24
-"""A cluster may give this many numbers after its last backup, and its successor still repeats none."""
+"""A cluster may assign this many numbers after its last backup without its successor reusing any of them."""
 _NEAR: Final = 1 << 30
-"""A jump by less than this keeps the order of xids, which are compared in a circle."""
+"""A jump smaller than this preserves the order of xids, which are compared modulo 2^32."""
 _YEAR_2000_US: Final = 946_684_800_000_000
 _DAY_US: Final = 86_400_000_000
 
 
 class Counter(msgspec.Struct, frozen=True, array_like=True):
-    """Which numbers were given, and which of them may still run."""
+    """Records which numbers have been assigned, and which of their transactions may still be running."""
 
     origin: Timestamp
-    """When it was made. This tells a cluster's own backups from those of others."""
+    """When the counter was created. This distinguishes a cluster's own backups from those of other clusters."""
     next: int = FIRST
-    """All numbers so far are lower. It is odd."""
+    """An odd number that is greater than all numbers assigned so far."""
     oldest: int = FIRST
     """The outcomes of lower numbers are not known."""
     is_whole: bool = True
-    """False while transactions may run that have their numbers from `timed_number`."""
+    """False while transactions with numbers from `timed_number` may still be running."""
     unsettled: dict[int, TxnId] = {}
-    """The transactions whose outcomes are not in the history yet, by their numbers."""
+    """The transactions whose outcomes are not in the history yet, by number."""
     cut: Timestamp = Timestamp(0)
     """The timestamp of the last cut."""
     floor: Timestamp = Timestamp(0)
-    """Earlier versions count as written at this timestamp, at which a standby was promoted."""
+    """The timestamp at which a standby was promoted. Earlier versions count as written at this timestamp."""
     thinned: Timestamp = Timestamp(0)
-    """The history is thin up to here."""
+    """The history has been thinned up to this timestamp."""
 
 
 class Entry(NamedTuple):
-    """A row of the history. Entries sort as their keys do."""
+    """A row of the history. Entries sort in the same order as their keys."""
 
     timestamp: Timestamp
     is_cut: bool
@@ -66,12 +71,12 @@ class Entry(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """Its key in the meta shard."""
+        """The entry's key in the meta shard."""
         return history_key(self.timestamp, is_cut=self.is_cut)
 
 
 class Snapshot(NamedTuple):
-    """All numbers below `end` have ended, except the running ones."""
+    """A PostgreSQL-style snapshot: all transactions numbered below `end` have ended, except those in `running`."""
 
     end: int
     running: list[int]
@@ -81,7 +86,7 @@ NOTHING_ENDED: Final = Snapshot(LEAST, [])
 
 
 def history_key(timestamp: int, *, is_cut: bool = False) -> bytes:
-    """The key of an entry."""
+    """Return the key of a history entry."""
     return meta_key("numbers", "history", timestamp, int(is_cut))
 
 
@@ -101,30 +106,30 @@ def counter_of(row: bytes | None) -> Counter | None:
 
 
 def timed_number(timestamp: int) -> int:
-    """The number that releases up to 0.5.0 gave a transaction."""
+    """Return the timestamp-derived number that releases up to 0.5.0 assigned to a transaction."""
     return timestamp - _YEAR_2000_US << 10
 
 
 def above_timed(now: Timestamp) -> Counter:
-    """The first counter of data that may hold timed numbers, also those of a clock that was a day ahead."""
+    """Return the first counter for data that may contain timed numbers, allowing for a clock that was a day ahead."""
     first = timed_number(now + _DAY_US) // EPOCH * EPOCH + FIRST
     return Counter(now, first, first, is_whole=False)
 
 
 def after(number: int) -> int:
-    """The counter's `next` once an even number is given."""
+    """Return the counter's `next` after the even `number` has been assigned."""
     return _ordinary(number + 1)
 
 
 def _ordinary(odd: int) -> int:
-    """Skip the pairs of numbers in which one has a special xid."""
+    """Skip any pair of numbers that includes a special xid."""
     while (odd + 1) % EPOCH < LEAST:
         odd += 2
     return odd
 
 
 def advanced(counter: Counter, cuts: Iterable[Timestamp], txns: Iterable[TxnId]) -> tuple[Counter, list[Entry]]:
-    """Make those cuts that lie behind the last one, and then number the transactions that have no number yet."""
+    """Add the cuts that are later than the last one, and then number the transactions that have no number yet."""
     following, last, made = counter.next, counter.cut, []
     for timestamp in sorted(cuts):
         if timestamp > last:
@@ -138,16 +143,17 @@ def advanced(counter: Counter, cuts: Iterable[Timestamp], txns: Iterable[TxnId])
 
 
 def snapshot_of(counter: Counter, timestamp: Timestamp, next_cut: Entry, ended: Collection[int]) -> Snapshot:
-    """The snapshot of a reader at `timestamp`, who sees this counter. `next_cut` is the first that was made later."""
+    """Return the snapshot of a reader at `timestamp` that sees `counter`. `next_cut` is the first cut made after it."""
     is_seen = next_cut.timestamp <= timestamp and next_cut.number == counter.next + 1
     end = after(next_cut.number) if is_seen else counter.next
     return Snapshot(end, sorted(number for number in counter.unsettled if number not in ended))
 
 
 def continued(ours: Counter, theirs: Counter, *, replaces: bool) -> Counter:
-    """Our counter once we have another cluster's rows, which may hold its numbers.
+    """Return our counter after importing another cluster's rows, which may contain that cluster's numbers.
 
-    A far jump can keep the order of only one cluster's xids. Those are theirs if this cluster `replaces` that one.
+    A large jump can preserve the order of only one cluster's xids. It preserves theirs if this cluster `replaces` that
+    one.
     """
     if ours.origin == theirs.origin and ours.next >= theirs.next:
         return ours

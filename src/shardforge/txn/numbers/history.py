@@ -1,4 +1,4 @@
-"""Reads and writes the rows of `counter`. Whoever changes any of them locks the counter's row."""
+"""Reads and writes the rows that `counter` defines. A transaction that changes any of them locks the counter's row."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ ENTRIES_A_READ: Final = limits.declare(__name__, "ENTRIES_A_READ", 16, small=1)
 
 
 async def begin_numbers(transaction: Transaction) -> None:
-    """Give a new cluster its counter, in the transaction that makes its catalog."""
+    """Create a new cluster's counter, in the transaction that creates its catalog."""
     if (await transaction.claim(COUNTER_KEY))[1] is None:
         store(transaction, Counter(transaction.coordinator.oracle.last))
 
 
 async def locked_counter(transaction: Transaction) -> Counter:
-    """Lock the counter. A cluster that has none was begun by an earlier release."""
+    """Lock the counter and return it. A cluster that has none was created by an earlier release."""
     _, row = await transaction.claim(COUNTER_KEY)
     return counter_of(row) or rules.above_timed(await transaction.coordinator.oracle.next())
 
@@ -41,7 +41,10 @@ def store(transaction: Transaction, counter: Counter, entries: Sequence[Entry] =
 
 
 async def continue_numbers(transaction: Transaction, row: bytes | None, *, is_promotion: bool) -> None:
-    """Go on above the numbers of a cluster whose rows come here. `row` is its counter, if it had one."""
+    """Advance the counter past the numbers of a cluster whose rows are imported.
+
+    `row` is its counter, if it had one.
+    """
     ours, now = await locked_counter(transaction), await transaction.coordinator.oracle.next()
     theirs = counter_of(row) or rules.above_timed(now)
     counter = rules.continued(ours, theirs, replaces=is_promotion or not ours.cut)
@@ -49,7 +52,7 @@ async def continue_numbers(transaction: Transaction, row: bytes | None, *, is_pr
 
 
 async def commits_among(reader: Transaction, numbers: Collection[int]) -> dict[int, Timestamp]:
-    """The timestamps of those unsettled numbers whose commits the reader sees."""
+    """Return the commit timestamps of those unsettled numbers whose commits the reader sees."""
     keys = [rules.committed_key(number) for number in numbers]
     found = await versions_at(reader.coordinator, keys, await reader.read_timestamp())
     return {number: Timestamp(at) for number, (at, value) in zip(numbers, found, strict=True) if value is not None}
@@ -61,7 +64,7 @@ async def _page(reader: Transaction, start: bytes, count: int) -> list[Entry]:
 
 
 async def up_to_cut(reader: Transaction, timestamp: int) -> list[Entry]:
-    """Some entries from a timestamp on. They end with a cut, or else with the history."""
+    """Return some entries from a timestamp onward, ending with a cut or at the end of the history."""
     found: list[Entry] = []
     start = rules.history_key(timestamp)
     while page := await _page(reader, start, ENTRIES_A_READ):
@@ -74,7 +77,7 @@ async def up_to_cut(reader: Transaction, timestamp: int) -> list[Entry]:
 
 
 async def entries_for(timestamps: Sequence[Timestamp], reader: Transaction) -> list[Entry] | None:
-    """The entry that numbers the versions of each of some rising timestamps. None: that takes another cut."""
+    """Return the entry that numbers the versions at each ascending timestamp, or None if a new cut is needed."""
     counter = counter_of(await reader.get(COUNTER_KEY))
     if counter is None:
         return None
@@ -90,7 +93,7 @@ async def entries_for(timestamps: Sequence[Timestamp], reader: Transaction) -> l
             if entry.is_cut or entry.timestamp == timestamp:
                 found[timestamp] = entry
                 break
-    # A number from behind a cut commits behind it too, so a reader of old rows does not wait for it.
+    # A transaction numbered after a cut also commits after it, so a reader of old rows need not wait for it.
     last = found.get(timestamps[-1])
     end = last.number if last is not None and last.is_cut else counter.next
     commits = await commits_among(reader, [number for number in counter.unsettled if number < end])
@@ -110,7 +113,7 @@ async def settle(commits: Mapping[int, Timestamp], aborted: Collection[int], tra
 
 
 async def thin(count: int, horizon: Timestamp, below: int, transaction: Transaction) -> bool:
-    """Keep one cut of the next `count` entries, if all are before a timestamp and a number. Return whether they are."""
+    """Reduce the next `count` entries to one cut, if all are below `horizon` and `below`. Return whether they were."""
     seen = counter_of(await transaction.get(COUNTER_KEY))
     page = [] if seen is None else await _page(transaction, rules.history_key(seen.thinned + 1), count)
     highest = max((entry.number for entry in page), default=0)
@@ -126,6 +129,6 @@ async def thin(count: int, horizon: Timestamp, below: int, transaction: Transact
 
 
 async def _remove(transaction: Transaction, keys: Sequence[bytes]) -> None:
-    """The keys are locked, so that their leader collects the versions."""
+    """Delete the keys. They are locked first, so that their leader garbage collects the old versions."""
     for row in await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK):
         transaction.delete(row.key)

@@ -1,7 +1,7 @@
-"""Answers the questions about numbers, in the controller's process.
+"""Serves requests for transaction numbers, in the controller's process.
 
-It keeps nothing in memory that counts: each answer comes from a transaction on the meta shard. So a former controller
-answers rightly too. One process does the work only so that many questions share a commit.
+It keeps no authoritative state in memory. Each response comes from a transaction on the meta shard, so even a former
+controller responds correctly. The work is done in one process only so that many requests can share a commit.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ KEPT_NUMBERS: Final = 1_000_000
 """The history stays exact for the last day, and for at least this many numbers."""
 THINNED_TOGETHER: Final = 400
 _MAY_PASS: Final = ("40001", "40003", "57P01")
-"""These errors are about this process, and not about the asker's transaction."""
+"""These errors concern this process, and not the caller's transaction."""
 
 
 class _Batch:
-    """The questions that share one commit of the counter."""
+    """The requests that share one commit of the counter."""
 
     def __init__(self) -> None:
         self.cuts: list[Timestamp] = []
@@ -44,7 +44,7 @@ class _Batch:
 
 
 class NumberService:
-    """The service of one incarnation."""
+    """The number service of one incarnation of a process."""
 
     def __init__(self, coordinator: Coordinator, calls: Calls, clock: Clock) -> None:
         self._coordinator = coordinator
@@ -76,7 +76,7 @@ class NumberService:
     # ---- new numbers -----------------------------------------------------------------------------
 
     async def _advance(self, cut: Timestamp, *txns: TxnId) -> Counter:
-        """Return the counter once it has a cut at or after a timestamp, and numbers for some transactions."""
+        """Return the counter once it has a cut at or after `cut`, and numbers for `txns`."""
         if self._waiting is None:
             batch = _Batch()
             self._waiting = batch, self._coordinator.tasks.spawn(self._commit(batch))
@@ -108,13 +108,13 @@ class NumberService:
         return counter if counter is not None and counter.cut >= timestamp else await self._advance(timestamp)
 
     async def _assign(self, txn: TxnId) -> int:
-        """The cut puts the number above those of all rows that are committed by now."""
+        """Assign a number. A new cut ensures that it is above the numbers of all rows committed so far."""
         counter = await self._advance(await self._coordinator.oracle.next(), txn)
         return next(number for number, owner in counter.unsettled.items() if owner == txn)
 
     async def _entries(self, timestamps: list[Timestamp]) -> list[Entry]:
         oracle = self._coordinator.oracle
-        if timestamps[-1] > oracle.last:  # a lock shows a load's rows before their reserved timestamp has come
+        if timestamps[-1] > oracle.last:  # a lock can return bulk-loaded rows before their reserved timestamp
             await oracle.reach(timestamps[-1])
         while (found := await transact(self._coordinator, partial(history.entries_for, timestamps))) is None:
             await self._advance(await oracle.next())
@@ -148,7 +148,7 @@ class NumberService:
         return (await self._statuses({number: counter.unsettled.get(number)}))[number]
 
     async def _statuses(self, txns: Mapping[int, TxnId | None]) -> dict[int, Status]:
-        """The statuses of numbers that were given. Each comes with its transaction, unless it is settled."""
+        """Return the statuses of assigned numbers. `txns` maps each to its transaction, or to None if it is settled."""
 
         async def read(reader: Transaction) -> dict[int, Status]:
             counter = counter_of(await reader.get(COUNTER_KEY))
@@ -169,9 +169,9 @@ class NumberService:
         return await transact(self._coordinator, read) if txns else {}
 
     async def _ended(self, txns: Collection[TxnId]) -> set[TxnId]:
-        """Those numbered transactions that will never commit, unless the next snapshot sees that they have.
+        """Return the transactions that have ended. Each is aborted unless the next snapshot sees its commit.
 
-        A silent process may still commit. A dead one commits only what had its timestamp before (rule R8).
+        An unresponsive process may still commit. A dead one can commit only what already had its timestamp (rule R8).
         """
         if not txns:
             return set()
@@ -193,7 +193,10 @@ class NumberService:
     # ---- jobs ------------------------------------------------------------------------------------
 
     def jobs(self) -> list[Job]:
-        """The controller's jobs. Requires: the cluster has its catalog, with which a new one gets its counter."""
+        """Return the controller's jobs.
+
+        Requires: the catalog exists, since a new cluster's counter is created with it.
+        """
         thin = partial(self.thin, KEPT_US, KEPT_NUMBERS, THINNED_TOGETHER)
         return [
             Job("transaction ids", Lifetime.CONTROLLER, self._settle, self._due, at_once=True),
@@ -227,7 +230,10 @@ class NumberService:
                 await transact(coordinator, partial(history.settle, commits, aborted))
 
     async def _outlast_timed(self) -> None:
-        """Note that the counter is whole, if no timed number runs. None is given once the counter is there."""
+        """Set `is_whole` once no transaction with a timed number is running.
+
+        None can start after the counter exists.
+        """
 
         async def write(transaction: Transaction) -> None:
             history.store(transaction, replace(await history.locked_counter(transaction), is_whole=True))
@@ -239,7 +245,7 @@ class NumberService:
             await transact(self._coordinator, write)
 
     async def thin(self, kept_us: int, kept_numbers: int, together: int) -> None:
-        """Merge the entries that are older than an age and a count of numbers, `together` of them into one."""
+        """Thin the entries older than both `kept_us` and `kept_numbers`, merging `together` entries into one."""
         counter = await self._counter()
         if counter is not None and counter.next - counter.oldest > kept_numbers:
             step = partial(history.thin, together, self._coordinator.oracle.ago(kept_us), counter.next - kept_numbers)

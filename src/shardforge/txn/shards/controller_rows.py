@@ -1,8 +1,8 @@
-"""Reads and writes the controller's rows, so that a former controller changes nothing behind its successor's back.
+"""Reads and writes the controller's rows, with fencing against a former controller.
 
-Any process can commit in the meta shard, also one that has just ceased to lead it. So each transaction here locks one
-common key, and then makes sure that this node still leads. The successor's first read waits for that lock. If the lock
-was lost with the change of leaders, the commit is refused (rule R4).
+Any process can commit in the meta shard, including one that has just lost its leadership. So each transaction here
+locks one common key, and then verifies that this node is still the leader. The successor's first read waits for that
+lock. If the lock was lost in the leader change, the commit is rejected (rule R4).
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from shardforge.txn.store import Store
 
 LOCK = meta_key("controller")
 LEASE_SECONDS = 0.02
-"""How often a leader without a lease looks whether it has one again, or has stepped down."""
+"""How often a leader without a lease checks whether it has regained the lease or has stepped down."""
 
 
 class ControllerRows:
-    """The rows during one Raft term in which this node leads the meta shard. All methods raise DatabaseError."""
+    """Accesses the rows during one Raft term in which this node leads the meta shard. Methods raise DatabaseError."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self.term = store.controls
@@ -30,7 +30,7 @@ class ControllerRows:
         self._clock = clock
 
     async def read(self, *prefixes: bytes) -> list[list[bytes]]:
-        """For each prefix, the values of the rows whose keys begin so."""
+        """For each prefix, return the values of the rows whose keys start with it."""
 
         async def scan(transaction: Transaction) -> list[list[bytes]]:
             return [
@@ -42,7 +42,7 @@ class ControllerRows:
         return await transact(self._store.coordinator, scan)
 
     async def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write rows, or delete them (None), all or none."""
+        """Write rows atomically. A value of None deletes the row."""
 
         async def put(transaction: Transaction) -> None:
             await transaction.lock([LOCK, *rows], LockStrength.UPDATE, WaitPolicy.BLOCK)
@@ -56,7 +56,7 @@ class ControllerRows:
         await transact(self._store.coordinator, put)
 
     async def attempt(self) -> int:
-        """A number above those of all earlier splits and merges, and below those of all later controllers."""
+        """Return a number for a split or merge attempt, above all earlier ones and below those of later controllers."""
         number = await self._store.oracle.next()
         await self._confirm()
         return number

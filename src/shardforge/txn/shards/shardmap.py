@@ -1,11 +1,17 @@
-"""The shard map: which shards there are, as rows of the meta shard, for a controller that does not hold them all.
+"""Defines the shard map, which lists all shards in the meta shard, because the controller may not hold them all.
 
-A shard's own state tells its span; the rows tell that it exists. A split writes the child's row before it is proposed,
-with the parent's id in it, and both rows after it is applied. So a new controller finds every shard: of a child
-whose row still names its parent, the parent's epoch tells whether it came to be. A merge writes down first of which
-shard the right one is to be a part; that one's state tells whether it is. The row of a shard that has ended stays, and
-says so: its replicas may be found for as long as a node comes back that had one. A shard begins at one key for as long
-as it is one, so a row that is sticky stays so, whatever is written of the shard.
+A shard's own state is authoritative for its span. The rows record that the shard exists.
+
+A split writes the child's row, with the parent's id, before the split is proposed, and writes both rows after it is
+applied. A new controller therefore finds every shard. If a child's row still names its parent, the parent's epoch shows
+whether the split happened.
+
+A merge first records in the right-hand shard's row which shard will absorb it, its *heir*. The heir's state shows
+whether the merge happened. The row of a merged shard is kept and marked as ended, because a node that returns at any
+later time may still have a replica of it.
+
+A shard's start key never changes, so a sticky row stays sticky through all later updates.
+
 PURE.
 """
 
@@ -27,19 +33,19 @@ NOBODY: Final = ShardId(-1)
 
 
 class ShardRow(msgspec.Struct, frozen=True, array_like=True):
-    """One shard, as of the last time that its span was written down."""
+    """One shard, as of the last time that its span was recorded."""
 
     id: ShardId
     span: Span
     epoch: int
     parent: ShardId = NOBODY
-    """The shard that it is being split from; whether it was is not known."""
+    """The shard that this one is being split from. It is set only while the split's outcome is unknown."""
     heir: ShardId = NOBODY
-    """The shard that it is to become a part of."""
+    """The shard that this one is to be merged into."""
     ended: bool = False
-    """Whether it has."""
+    """Whether that merge has happened."""
     sticky: bool = False
-    """Whether somebody chose where it begins: automatic merges leave it apart from the shard before it."""
+    """Whether the start key was chosen manually. Automatic merges do not join such a shard to the one before it."""
 
     @property
     def is_decided(self) -> bool:
@@ -48,7 +54,7 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def merging(self) -> bool:
-        """Whether it is not known if it is a part of its heir."""
+        """Whether a merge into the heir has started and its outcome is unknown."""
         return self.heir != NOBODY and not self.ended
 
 
@@ -57,42 +63,42 @@ decode_row: Final = msgspec.msgpack.Decoder(ShardRow).decode
 
 
 def shard_key(shard: ShardId) -> bytes:
-    """Where a shard's row is kept."""
+    """Return the key of a shard's row."""
     return meta_key("shards", shard)
 
 
 def row_of(descriptor: ShardDescriptor) -> ShardRow:
-    """The row of a shard that is known to be."""
+    """Return the row for a shard that is known to exist."""
     return ShardRow(descriptor.id, descriptor.span, descriptor.epoch)
 
 
 def kept_sticky(row: ShardRow, before: ShardRow | None) -> ShardRow:
-    """A row as it is written in the place of another one."""
+    """Return `row` with the sticky flag carried over from the row that it replaces."""
     return msgspec.structs.replace(row, sticky=True) if before and before.sticky else row
 
 
 def sticky_of(rows: Iterable[ShardRow]) -> set[ShardId]:
-    """The shards that begin where somebody wanted it."""
+    """Return the live shards whose start keys were chosen manually."""
     return {row.id for row in rows if row.sticky and not row.ended}
 
 
 def descriptor_of(row: ShardRow) -> ShardDescriptor:
-    """The shard that a row tells of."""
+    """Return the descriptor of the shard that a row describes."""
     return ShardDescriptor(row.id, row.span, row.epoch)
 
 
 def load_rows(meta: Reader) -> dict[ShardId, ShardRow]:
-    """All rows, from the meta shard's engine."""
+    """Load all rows from the meta shard's engine."""
     found = mvcc.scan(meta, SHARDS_START, prefix_end(SHARDS_START), INFINITY)
     rows = [decode_row(value) for _, _, value in found]
     return {row.id: row for row in rows}
 
 
 def existing(rows: Mapping[ShardId, ShardRow], known: Iterable[ShardDescriptor]) -> list[ShardDescriptor]:
-    """The shards that there are, by the rows and by what is known of some of them from themselves.
+    """Return the existing shards, based on the rows and on the descriptors that some shards have reported.
 
-    A remote parent that was split counts as it was before, with the child's keys, until it tells; and so do two
-    shards that are merged.
+    A remote parent that was split keeps its old span, including the child's keys, until it reports its new descriptor.
+    Likewise, two merged shards count as separate until then.
     """
     told = {descriptor.id: descriptor for descriptor in known}
     found = {shard: told[shard] for shard in told.keys() - rows.keys()}
@@ -108,10 +114,10 @@ def existing(rows: Mapping[ShardId, ShardRow], known: Iterable[ShardDescriptor])
 
 
 def ended(row: ShardRow, heir: ShardDescriptor | None) -> bool:
-    """Whether the shard of a row that names its heir is a part of it, by what that is now."""
+    """Whether the row's shard has been merged into its heir, according to the heir's current descriptor."""
     return heir is not None and row.id in heir.absorbed
 
 
 def born(row: ShardRow, parent: ShardDescriptor | None) -> bool:
-    """Whether the shard of a row that names its parent came out of it, by what the parent is now."""
+    """Whether the row's shard has been split from its parent, according to the parent's current descriptor."""
     return parent is not None and parent.epoch >= row.epoch and parent.span.end == row.span.start

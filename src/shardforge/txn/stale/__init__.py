@@ -1,5 +1,7 @@
-"""Stale reads: a node that holds every shard reads its own replicas at a closed timestamp, without any leader.
+"""Serves stale reads: a node that holds every shard reads its own replicas at a closed timestamp, without any leader.
 
-`closed` learns such timestamps from the leaders, `store` chooses the one to read at, and `reader` reads.
-Invariant: a stale read returns everything or is refused.
+`closed` obtains closed timestamps from the leaders, `store` chooses the one to read at, and `reader` performs the
+reads.
+
+Invariant: a stale read either returns a complete result or is rejected.
 """

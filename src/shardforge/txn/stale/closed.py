@@ -1,8 +1,10 @@
-"""Closed timestamps: earlier states that no commit can change any more, for nodes that do not lead.
+"""Tracks closed timestamps, at or below which no more commits can occur, so that non-leaders can serve reads.
 
-Each leader says of a timestamp that every commit at or below it is applied in its shard up to some entry. Whoever holds
-all shards and has applied these entries can answer reads at the oldest of these timestamps without asking anybody. It
-stays below every commit under way, so such a reader never meets one. Kept in memory only.
+Each leader reports a timestamp and a log index such that every commit in its shard at or below the timestamp is applied
+by that index. The combined report of all leaders is an *offer*. A node that holds all shards and has applied those
+entries can serve reads at the oldest of the timestamps without any call. That timestamp is below every commit in
+progress, so such a reader never encounters one. Closed timestamps are kept only in memory.
+
 Source: CockroachDB's closed timestamps.
 """
 
@@ -23,17 +25,17 @@ OFFERS_MAX = 64
 
 
 class Closed(msgspec.Struct, frozen=True, array_like=True):
-    """Every commit at or below `timestamp` is in the shards' states at these applied entries."""
+    """Every commit at or below `timestamp` is included once each shard has applied the entry in `applied`."""
 
     timestamp: Timestamp
-    """0: nothing is closed."""
+    """0 if no timestamp is closed."""
     applied: dict[ShardId, int]
     last: Timestamp
-    """The newest that was given at that moment: what was committed before it is at or below this one."""
+    """The newest allocated timestamp at the time of the request. All earlier commits are at or below it."""
 
 
 async def closed_now(services: ShardServices) -> Closed:
-    """Have the leaders of all shards close what they can. Raises 57P03."""
+    """Ask the leaders of all shards to close the newest timestamp that they can. Raises 57P03."""
     last = await services.oracle.refresh()
     answers = await services.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Close(last, wait=False))
     timestamp = min(closed.timestamp for _, closed in answers)
@@ -46,30 +48,30 @@ class _Heard(NamedTuple):
 
 
 class ClosedTimestamps:
-    """The offers that a node has heard, and the newest that its replicas can serve."""
+    """The offers that a node has received, and the newest closed timestamp that its replicas can serve."""
 
     def __init__(self) -> None:
         self._offers: list[Closed] = []
         self._heard: list[_Heard] = []
         self._usable = Timestamp(0)
         self.timeline = Timeline()
-        """It dates the offers."""
+        """Converts the offers' timestamps to wall-clock times."""
         self.asked_us = 0
-        """A moment of this node's monotonic clock: what was committed before it is in the newest usable state."""
+        """A time on this node's monotonic clock. Everything committed before it is in the newest usable state."""
 
     def offer(self, closed: Closed, asked_us: int) -> None:
-        """The leaders have closed a timestamp, in answer to a question of that moment."""
+        """Record a timestamp that the leaders closed in response to a request sent at `asked_us`."""
         if closed.timestamp:
             self._offers = [*_thinned(self._offers), closed]
             self._heard = [*_thinned(self._heard), _Heard(closed.last, asked_us)]
 
     @property
     def waiting(self) -> bool:
-        """Whether `usable` may have something new to say."""
+        """Whether there are offers that could advance the result of `usable`."""
         return bool(self._offers)
 
     def usable(self, applied: Mapping[ShardId, int]) -> Timestamp:
-        """The newest closed timestamp whose state is here; 0 when there is none."""
+        """Return the newest closed timestamp whose entries have been applied here, or 0 if there is none."""
         for position in range(len(self._offers) - 1, -1, -1):
             if _holds(applied, self._offers[position]):
                 found = self._offers[: position + 1]
@@ -83,7 +85,7 @@ class ClosedTimestamps:
 
 
 def _thinned[T](kept: list[T]) -> list[T]:
-    """Every second one once there are many: a node that is far behind still finds what it can serve."""
+    """Drop every second item from a full list, so that a lagging node still finds an offer that it can serve."""
     return kept[1::2] if len(kept) >= OFFERS_MAX else kept
 
 

@@ -1,7 +1,7 @@
-"""Reads of this node's replicas at a closed timestamp. They meet no pending commit, and call nobody.
+"""Reads this node's replicas at a closed timestamp. Such reads encounter no pending commit and make no calls.
 
-A leader removes versions that readers below its replica's `gc_threshold` need, so these are refused (72000). Where a
-replica was split, merged, replaced or damaged, another node has to answer (57P03).
+Versions that are needed only below a replica's `gc_threshold` may have been collected, so reads below it are rejected
+(72000). If a replica was split, merged, replaced or found corrupt, another node has to serve the read (57P03).
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
 
 def being_replaced(shard: ShardReader) -> ConsensusError:
-    """57P03: this node is about to have another replica of the shard."""
+    """Return error 57P03 for a shard whose replica on this node is being replaced."""
     return ConsensusError(f"shard {shard.descriptor.id} is being replaced on this node", hint="Try again in a moment.")
 
 
 def checked(shard: ShardReader, timestamp: Timestamp) -> ShardReader:
-    """The replica, for what a reader at `timestamp` opens before it yields. Raises 57P03, 72000."""
+    """Validate and return the replica for a read at `timestamp`. Valid until the next yield. Raises 57P03 and 72000."""
     if not shard.is_current():
         raise being_replaced(shard)
     if timestamp < shard.machine.gc_threshold:
@@ -44,22 +44,22 @@ def checked(shard: ShardReader, timestamp: Timestamp) -> ShardReader:
 
 
 class Replicas:
-    """A replica of every shard."""
+    """This node's replicas, one for every shard."""
 
     def __init__(self, shards: list[ShardReader]) -> None:
         self.router: Router[ShardReader] = Router(shards)
         self.closed = Timestamp(0)
-        """The newest closed timestamp that all of them have applied; 0: none yet."""
+        """The newest closed timestamp that all the replicas have applied, or 0 if there is none yet."""
 
     def try_version(self, key: bytes, timestamp: Timestamp) -> Entry | None:
-        """The version of a key at a timestamp; None if it takes `version`."""
+        """Return the version of a key at a timestamp, or None if the caller has to use `version`."""
         try:
             return checked(self.router.shard_of(key), timestamp).try_version(key, timestamp)
         except DamageError, LargeRowError:
             return None
 
     async def version(self, key: bytes, timestamp: Timestamp) -> Entry:
-        """The version of a key at a timestamp."""
+        """Return the version of a key at a timestamp."""
         found, shard = self.try_version(key, timestamp), self.router.shard_of(key)
         try:
             return await checked(shard, timestamp).read_slowly(key, timestamp) if found is None else found
@@ -68,7 +68,7 @@ class Replicas:
 
 
 class StaleTransaction(Transaction):
-    """A read-only transaction whose `Reader` is the replicas. Each of its snapshots is the newest closed timestamp."""
+    """A read-only transaction that reads the local replicas. Each of its snapshots is the newest closed timestamp."""
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, isolation: Isolation, replicas: Replicas) -> None:
         super().__init__(coordinator, txn, isolation, read_only=True)
@@ -86,7 +86,7 @@ class StaleTransaction(Transaction):
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         found: list[bytes | None] = []
         for key in each(keys):
-            found.append(await self.get(key))  # noqa: PERF401  # mypyc takes no await in a comprehension here
+            found.append(await self.get(key))  # noqa: PERF401  # mypyc rejects await in a comprehension here
         return found
 
     def open_scan(
@@ -108,7 +108,7 @@ class _ReplicaScan(Scan):
         self._reader = reader
         self._timestamp = Timestamp(0)
         self._number, self._start, self._end, self._left = -1, b"", b"", 0
-        """The place of the current span, the rest of it, and how many of its rows may still come."""
+        """The index of the current span, the bounds of its unread part, and its remaining row limit."""
 
     async def next(self, goal: int) -> Chunk | None:
         self._timestamp = self._timestamp or await self._reader.read_timestamp()
@@ -145,4 +145,4 @@ class _ReplicaScan(Scan):
         return rows
 
     def close(self) -> None:
-        """It holds nothing between two chunks."""
+        """Do nothing, because the scan holds no resources between chunks."""

@@ -1,4 +1,4 @@
-"""Every shard of a node as of the newest closed timestamp that its replicas have applied. Nothing is written."""
+"""Provides a read-only store over a node's replicas, at the newest closed timestamp that all of them have applied."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ from shardforge.txn.stale.closed import ClosedTimestamps
 from shardforge.txn.stale.reader import Replicas
 
 WAIT_SECONDS: Final = 1.0
-"""How long a statement waits for a timestamp that it may read at."""
+"""How long a statement waits for a closed timestamp that is recent enough."""
 
 
 def holds_all(host: Host) -> bool:
-    """Whether every key's shard has a replica here, with a state in it that can be read."""
+    """Whether this node has a readable replica of every shard."""
     return host.whole and all(
         replica.machine.applied and replica.damage is None and not replica.files.quarantine for replica in host.live
     )
 
 
 class StaleStore:
-    """The store of stale reads. Its timestamp moves on while leaders close newer ones."""
+    """The store for stale reads. Its timestamp advances as the leaders close newer ones."""
 
     def __init__(self, services: ShardServices, closed: ClosedTimestamps) -> None:
-        """Raises ConsensusError 57P03 when not every shard is here."""
+        """Raises ConsensusError 57P03 if this node does not hold every shard."""
         host = self.host = services.host
         if not holds_all(host):
             raise ConsensusError(f"node {host.node} does not hold all shards")
         self.wanted: Callable[[], None] = lambda: None
-        """Called when somebody reads: the leaders are to be asked for a newer closed timestamp."""
+        """Called on each read, to request a newer closed timestamp from the leaders."""
         self.moved: Callable[[Timestamp], None] = lambda timestamp: None
-        """Called with the next timestamp just before it is read at."""
+        """Called with each new timestamp just before reads start to use it."""
         self._closed = closed
         self._clock = services.clock
         self._replicas = Replicas(self._shards())
@@ -67,7 +67,7 @@ class StaleStore:
         return holds_all(self.host)
 
     def readable(self) -> bool:
-        """Whether the router leads to replicas as they are; it is made again where they have changed."""
+        """Whether the router points to the current replicas, after rebuilding it if they have changed."""
         if all(shard.is_current() for shard in self.router.shards):
             return True
         if not self.whole or any(replica.machine.installing for replica in self.host.live):
@@ -76,7 +76,7 @@ class StaleStore:
         return True
 
     def _on_reshaping(self, _replica: Replica) -> None:
-        """A split or a merge: what was found in one shard is another's from here on, at every earlier timestamp too."""
+        """Rebuild the router after a split or merge, which moves keys for all earlier timestamps too."""
         if self.host.whole:
             self.router.replace(self._shards())
 
@@ -84,20 +84,20 @@ class StaleStore:
         """Stop listening to the shards."""
         self.host.reshape_listeners.remove(self._on_reshaping)
 
-    # ---- how far it is ---------------------------------------------------------------------------
+    # ---- freshness -------------------------------------------------------------------------------
 
     @property
     def timestamp(self) -> Timestamp:
-        """The timestamp that is read at now; 0: none was closed yet."""
+        """The current read timestamp, or 0 if none has been closed yet."""
         return self._replicas.closed
 
     @property
     def time_us(self) -> int:
-        """The time of that timestamp."""
+        """The wall-clock time of `timestamp`."""
         return self._closed.timeline.time_of(self._replicas.closed)
 
     def advance(self) -> None:
-        """Read at the newest closed timestamp whose state is here. Never goes back."""
+        """Advance to the newest closed timestamp that the replicas have applied. The timestamp never decreases."""
         if not self._closed.waiting or not self.readable():
             return
         newest = self._closed.usable({r.id: r.machine.applied for r in self.host.replicas})
@@ -107,11 +107,11 @@ class StaleStore:
 
     @property
     def age_us(self) -> int:
-        """How old at most what is read now is."""
+        """An upper bound on the staleness of current reads."""
         return self._clock.monotonic_ns() // 1000 - self._closed.asked_us
 
     def ready(self, age_us_max: int | None, least: int = 1) -> bool:
-        """Whether a transaction may read now, at the timestamp `least` or later, and within the age if one is given."""
+        """Whether a transaction can read now, at timestamp `least` or later and within any `age_us_max`."""
         self.advance()
         timestamp = self._replicas.closed
         return (
@@ -122,11 +122,11 @@ class StaleStore:
         )
 
     async def wait_ready(self, age_us_max: int | None, least: int = 1) -> bool:
-        """`ready`, awaited for a moment in which the leaders are asked for more."""
+        """Like `ready`, but wait up to `WAIT_SECONDS` while requesting newer closed timestamps from the leaders."""
         self.wanted()
         if self.ready(age_us_max, least):
             return True
-        # A task: a connection's flow has no timeouts.
+        # This needs its own task, because a connection's coroutine does not support timeouts.
         return await spawn(self._ready_in_time(age_us_max, least))
 
     async def _ready_in_time(self, age_us_max: int | None, least: int) -> bool:
