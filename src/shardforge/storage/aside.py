@@ -1,7 +1,7 @@
-"""Keeps the files of damaged replicas for a while in the data directory's folder `damaged/`, for operators.
+"""Preserves the files of corrupt replicas in the data directory's `damaged/` folder, for operators to inspect.
 
-The folder has a bound: the oldest replicas go first, and of the newest one the largest files, but not those that were
-damaged. Nothing else reads it, so all of it may be deleted at any time.
+The folder's size is limited. The oldest replicas are deleted first, and then the largest files of the newest one, with
+the corrupt files last. Nothing else reads the folder, so it may be deleted at any time.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ BYTES_MAX: Final = 256 << 20
 
 
 def put_aside(files: Files, shard: Path, damaged: Path, reason: str) -> Path:
-    """Move a replica's closed folder to `damaged`, with the reason in a file; after a crash it is here or there.
+    """Atomically move a closed replica's directory into `damaged`, and write the reason to a file in it.
 
-    After a failure it may be called again.
+    This can be retried after a failure.
     """
     if not files.exists(shard):
         files.sync_folder(shard.parent)
@@ -36,11 +36,11 @@ def put_aside(files: Files, shard: Path, damaged: Path, reason: str) -> Path:
 
 
 def link_aside(files: Files, folder: Path, damaged: Path, name: str, reason: str) -> None:
-    """Give a folder's files second names in `damaged`, with the reason beside them."""
+    """Hard-link a directory's files into `damaged`, and write the reason to a file next to them."""
     target = _free_name(files, damaged, name)
     files.make_folder(target)
     for file in files.entries(folder):
-        with suppress(FileNotFoundError):  # an engine that still runs here has removed it
+        with suppress(FileNotFoundError):  # an engine that is still running has removed it
             if not files.status(file).is_folder:
                 files.link(file, target / file.name)
     write_whole(files, target / REASON, f"{reason}\n".encode())
@@ -53,7 +53,7 @@ def _free_name(files: Files, damaged: Path, name: str) -> Path:
 
 
 def shrink(files: Files, damaged: Path, bytes_max: int) -> None:
-    """Delete what is kept beyond `bytes_max` bytes."""
+    """Delete preserved files until they take at most `bytes_max` bytes."""
     kept = sorted(matching(files, damaged, "*"), key=lambda path: files.status(path).modified_ns)
     sizes = {path: sum(_sizes(files, path).values()) for path in kept}
     for path in kept[:-1] if bytes_max else kept:
@@ -66,7 +66,7 @@ def shrink(files: Files, damaged: Path, bytes_max: int) -> None:
 
 
 def _thin(files: Files, replica: Path, spare: int) -> None:
-    """Delete files of `spare` bytes, those last that the reason names."""
+    """Delete at least `spare` bytes of files, largest first. Files that the reason mentions are deleted last."""
     sizes, note = _sizes(files, replica), replica / REASON
     reason = files.read(note).decode() if sizes.pop(note, 0) else ""
     for path in sorted(sizes, key=lambda path: (path.name in reason, -sizes[path])):
@@ -77,7 +77,7 @@ def _thin(files: Files, replica: Path, spare: int) -> None:
 
 
 def _sizes(files: Files, folder: Path) -> dict[Path, int]:
-    """The sizes of all files below a folder."""
+    """Return the sizes of all files under a directory, recursively."""
     sizes: dict[Path, int] = {}
     for path in matching(files, folder, "*"):
         status = files.status(path)

@@ -1,6 +1,6 @@
-"""A batch is what an engine writes at once: single pairs, and the versions of whole commits, in one order. PURE.
+"""Defines the batch that an engine writes atomically: a sequence of single pairs and of whole commits' versions. PURE.
 
-A commit's writes stay as the log has them. An engine makes each version's key at the moment in which it takes it.
+A commit's writes stay in the form that they have in the log. The engine builds each version's key only as it writes it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.storage.engine import Write
 
 @final
 class Versions:
-    """The versions that some user keys get at one timestamp. A value of None makes a tombstone."""
+    """New versions of several user keys at one timestamp. A value of None writes a tombstone."""
 
     def __init__(self, writes: Sequence[Write], timestamp: Timestamp) -> None:
         self.writes: list[Write] = list(writes)
@@ -27,7 +27,7 @@ class Versions:
             else:
                 size += len(value)
         self.size = size
-        """The bytes of all values."""
+        """The total size of the values in bytes."""
         self.row_suffix = mvcc.row_suffix(timestamp)
         self.tombstone_suffix = mvcc.newest_suffix(timestamp) if deletes else b""
 
@@ -36,7 +36,7 @@ type Batch = Sequence[Write | Versions]
 
 
 def pairs_of(batch: Batch) -> list[Write]:
-    """The batch with each version as a pair of the engine."""
+    """Expand a batch into plain engine writes, one for each version."""
     pairs: list[Write] = []
     for part in batch:
         if isinstance(part, Versions):
@@ -47,7 +47,7 @@ def pairs_of(batch: Batch) -> list[Write]:
 
 
 def size_of(batch: Batch) -> int:
-    """The bytes of a batch's values."""
+    """Return the total size of a batch's values in bytes."""
     size = 0
     for part in batch:
         if isinstance(part, Versions):

@@ -1,15 +1,19 @@
-"""Notes that say which keys of an engine have got versions, and up to which timestamp. `changes` reads by them.
+"""Maintains *change notes*, a bounded record of which keys of an engine received versions, and up to which timestamp.
+
+`changes` uses the notes to find what has changed without scanning everything. They are stored under these keys:
 
     n               the head: the floor, and the newest timestamp of each page
     n 0 <slot:2>    the note of one batch: its newest timestamp, its keys, and the spans of its files
-    n 1 <slot:2>    a page: the notes of some hundred batches
+    n 1 <slot:2>    a page: the notes of a few hundred batches
 
-A note is written in the batch that it describes, so a crash, a compaction, a split and a copy of the engine keep both
-or neither. The pages take a 512th of the engine, or two megabytes. Beyond that the oldest one is overwritten, which
-raises the *floor*. Each replica writes its own notes, and they may differ.
+A note is written in the batch that it describes, so a crash, compaction, split or copy of the engine preserves both or
+neither. The pages may take 1/512 of the engine's size, and at least two megabytes. Beyond that the oldest page is
+overwritten, which raises the *floor*, the timestamp above which the notes are complete. Each replica writes its own
+notes, and they may differ.
 
-Invariant: every version that is later than the floor is named by a note that is at least as late. That holds for
-remembered deletions too. A note may name more than has changed. An engine without a head has no known floor.
+Invariant: every version later than the floor is covered by a note whose timestamp is at least as late. The same holds
+for deletion records. A note may cover keys that have not changed. An engine without a head has no known floor.
+
 PURE.
 """
 
@@ -33,20 +37,20 @@ from shardforge.storage.engine import Engine, Reader, Write
 
 NOTES_MAX: Final = 512
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 32 << 10, small=400)
-"""Notes become a page when they reach this size, or `NOTES_MAX`."""
+"""Single notes are combined into a page when they reach this size, or number `NOTES_MAX`."""
 PAGES_MIN: Final = 64
 PAGES_MAX: Final = 4096
 ENGINE_BYTES_A_PAGE: Final = 16 << 20
 SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 50_000, small=5)
-"""A reader holds about this many spans, and reads the notes again for the next ones."""
+"""A reader holds about this many spans at a time, and rereads the notes for the next ones."""
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 4096, small=4)
-"""The keys of a larger batch are noted by their common prefixes. A large commit comes in smaller batches."""
+"""A batch with more keys is recorded by their common prefixes. A large commit arrives in smaller batches."""
 KEY_BYTES: Final = 96
-"""A longer key is noted by this prefix."""
+"""Longer keys are truncated to this length in a note."""
 _PLACE_BYTES: Final = 9
-"""A prefix of this length still names a table's index."""
+"""A key prefix of this length still identifies a table's index."""
 _SURVEYED_MAX: Final = limits.declare(__name__, "_SURVEYED_MAX", 4096, small=8)
-"""Notes that begin in an engine with fewer pairs learn their floor from these pairs."""
+"""When notes start in an engine with fewer pairs than this, the floor is found by scanning those pairs."""
 
 _HEAD: Final = mvcc.NOTES[0]
 _NOTE: Final = _HEAD + b"\x00"
@@ -54,15 +58,15 @@ _PAGE: Final = _HEAD + b"\x01"
 _END: Final = b"\xff"
 
 type Stretch = tuple[int, bytes, bytes]
-"""The newest timestamp, the first key and the last key of versions that have come together, as a file's do."""
+"""The newest timestamp, first key and last key of versions that were added in bulk, such as from a file."""
 type _Note = tuple[int, list[bytes], list[Bounds]]
 type _Head = tuple[int, int, list[int]]
-"""The floor, the number of pages that were ever written, and the newest timestamp in each slot."""
+"""The floor, the total number of pages ever written, and the newest timestamp in each slot."""
 
 _slot: Final = struct.Struct(">H").pack
 _page_start: Final = struct.Struct(">BH").pack
 _ARRAY: Final = 0xDC
-"""MessagePack's mark of a list, whose length follows in two bytes."""
+"""MessagePack's type byte for an array with a two-byte length."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_note: Final = msgspec.msgpack.Decoder(_Note).decode
 _decode_page: Final = msgspec.msgpack.Decoder(list[_Note]).decode
@@ -71,7 +75,7 @@ _NOTE_KEYS: Final = [_NOTE + _slot(number) for number in range(NOTES_MAX)]
 
 
 class Changed(NamedTuple):
-    """The user keys from `start` to `end` have changed only in these sorted, disjoint spans."""
+    """Between `start` and `end`, user keys have changed only within these sorted, disjoint spans."""
 
     start: bytes
     end: bytes
@@ -82,36 +86,36 @@ _EVERYTHING: Final = Changed(b"", _END, [(b"", _END)])
 
 
 class ChangeNotes:
-    """The notes of one engine. Whoever gives the engine another state needs a new object."""
+    """The change notes of one engine. Create a new instance whenever the engine's state is replaced."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._loaded = False
         self._head: _Head | None = None
         self._notes: list[bytes] = []
-        """The notes that no page has yet."""
+        """The notes that are not in a page yet."""
         self._size = 0
         self._notes_newest = 0
         self._bound = 0
-        """A floor in place of an unknown one, until a batch has stored it."""
+        """A substitute for an unknown floor, until a batch has stored it."""
         self._coming = b""
         self._coming_newest = 0
         self._coming_head: _Head | None = None
         self._coming_page = False
-        """These four say what the batch under way does to the notes."""
+        """These four fields hold the changes to the notes that the batch in progress makes."""
 
     # ---- writing ---------------------------------------------------------------------------------
 
     def writes(self, keys: list[bytes], newest: int, stretches: Sequence[Stretch]) -> list[Write]:
-        """Return the writes that belong into a batch with versions of these keys, up to the timestamp `newest`.
+        """Return the note writes to add to a batch that has versions of `keys` up to the timestamp `newest`.
 
-        Call `written` if the engine takes them.
+        Call `written` once the engine has applied them.
         """
         self._coming, self._coming_head, self._coming_page = b"", None, False
         if not self._loaded:
             self._load()
         head = self._head
-        if head is None:  # a new shard's first batch begins the notes, so its floor is 0
+        if head is None:  # a new shard's first batch starts the notes, so its floor is 0
             head = self._coming_head = (_surveyed_floor(self._engine), 0, [])
         if self._bound:
             head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
@@ -141,7 +145,7 @@ class ChangeNotes:
         return _encode((newest, _prefixes(keys) if len(keys) > KEYS_MAX else keys, spans))
 
     def written(self) -> None:
-        """The engine has taken the last result of `writes`."""
+        """Record that the engine has applied the last result of `writes`."""
         if self._coming_head is not None:
             self._head = self._coming_head
             if self._head[0] <= self._bound:
@@ -157,11 +161,11 @@ class ChangeNotes:
         self._notes_newest = max(self._notes_newest, newest)
 
     def _load(self) -> None:
-        """Read the head and the single notes. Some of those may be in a page already, and are then kept twice."""
+        """Load the head and the single notes. Some of these may already be in a page, and are then stored twice."""
         try:
             head = self._engine.get(_HEAD)
             notes = [] if head is None else list(self._engine.scan(_NOTE, _PAGE))
-        except DamageError:  # writes go on beside damage, and the notes begin anew
+        except DamageError:  # writes continue despite corruption, and the notes restart
             head, notes = None, []
         self._head = None if head is None else _decode_head(head)
         for _, note in notes:
@@ -171,17 +175,17 @@ class ChangeNotes:
     # ---- reading ---------------------------------------------------------------------------------
 
     def lacks_floor(self) -> bool:
-        """Return whether nothing is known about older versions."""
+        """Whether the floor is unknown, so that the notes cannot rule out any change."""
         if not self._loaded:
             self._load()
         return not self._bound and (self._head is None or self._head[0] == INFINITY)
 
     def bound(self, timestamp: int) -> None:
-        """Learn that no version is later than `timestamp`, of those that were written before `lacks_floor`."""
+        """Set the floor: no version written before the call to `lacks_floor` is later than `timestamp`."""
         self._bound = timestamp
 
     def changed_spans(self, after: int, start: bytes) -> Changed:
-        """Return the first spans of user keys from `start` on that may have versions later than `after`. It yields."""
+        """Return the first spans of user keys from `start` that may have versions later than `after`. May yield."""
         if not self._loaded:
             self._load()
         floor, _, pages = self._head or (INFINITY, 0, [])
@@ -191,23 +195,23 @@ class ChangeNotes:
         try:
             with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
                 return _changed_spans(state, after, bound, start)
-        except DamageError:  # the rows may be whole all the same
+        except DamageError:  # the rows themselves may be intact
             return _EVERYTHING
 
 
 def give_up() -> Write:
-    """The write that makes the notes begin anew, for an engine that may have lost some of them."""
+    """Return the write that restarts the notes, for an engine that may have lost some of them."""
     return _HEAD, None
 
 
 def _next_slot(pages: list[int], engine_bytes: int) -> int:
-    """A new slot while the engine's size allows one, and else that of the oldest page."""
+    """Return a new slot if the engine's size allows one, and otherwise the slot of the oldest page."""
     has_room = len(pages) < min(PAGES_MAX, max(PAGES_MIN, engine_bytes // ENGINE_BYTES_A_PAGE))
     return len(pages) if has_room else pages.index(min(pages))
 
 
 def _with_page(head: _Head, at: int, newest: int) -> _Head:
-    """The head after one more page."""
+    """Return the head after adding a page."""
     floor, count, pages = head
     return max([floor, *pages[at : at + 1]]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
 
@@ -217,7 +221,7 @@ def _behind(prefix: bytes) -> bytes:
 
 
 def _prefixes(keys: list[bytes]) -> list[bytes]:
-    """At most `KEYS_MAX` prefixes that cover the keys. Neighbours, such as those of a load, lose only a byte or two."""
+    """Return at most `KEYS_MAX` prefixes that cover the keys. Adjacent keys, as in a load, lose only a byte or two."""
     cut = 1
     while len(keys) > KEYS_MAX:
         if cut > KEY_BYTES:
@@ -228,7 +232,7 @@ def _prefixes(keys: list[bytes]) -> list[bytes]:
 
 
 def _surveyed_floor(engine: Engine) -> int:
-    """The newest timestamp of a small engine; INFINITY for a large one, and for one that may be about to link files."""
+    """Return a small engine's newest timestamp, or INFINITY if the engine is large or may be about to link files."""
     try:
         versions = list(islice(engine.keys(b"v", b"w"), _SURVEYED_MAX))
         deletions = list(islice(engine.scan(b"t", b"u"), _SURVEYED_MAX))
@@ -262,7 +266,7 @@ def _changed_spans(state: Reader, after: int, bound: int, start: bytes) -> Chang
 
 
 def _joined(spans: list[Bounds]) -> list[Bounds]:
-    spans.sort()  # it merges the sorted pages
+    spans.sort()  # this merges the already sorted pages
     joined: list[Bounds] = []
     for place, (start, end) in enumerate(spans):
         if not joined or joined[-1][1] < start:
@@ -275,7 +279,7 @@ def _joined(spans: list[Bounds]) -> list[Bounds]:
 
 
 def _named(notes: Sequence[_Note], after: int, start: bytes, end: bytes) -> list[Bounds]:
-    """The spans of the notes that are later than `after`, and that meet a span, in order."""
+    """Return, in order, the spans that overlap [start, end) in the notes that are later than `after`."""
     later = [note for note in notes if note[0] > after]
     keys = {key for _, some, _ in later for key in some if key < end and (key >= start or start.startswith(key))}
     spans = [span for _, _, some in later for span in some if span[0] < end and span[1] > start]

@@ -1,11 +1,11 @@
-"""The one reader of what has changed in an engine since a timestamp. It takes the cheapest way that is open:
+"""Reads what has changed in an engine since a timestamp, using the cheapest method that is available:
 
-    notes   It seeks the keys that the notes name (`change_notes`), if they go back far enough.
-    files   In a checkpoint, it passes over the files that have no later version (`sst.newest`).
-    scan    It reads whatever neither of these rules out.
+    notes   Seek to the keys listed in the change notes (`change_notes`), if these go back far enough.
+    files   In a checkpoint, skip the files that contain no later version (`sst.newest`).
+    scan    Read everything that neither of these rules out.
 
-Invariant: it finds every later version that the engine had when the reader was made, and still has.
-Only a shard's leader knows whether any were collected (`shard/leader/changes.py`).
+Invariant: the reader finds every later version that the engine had when the reader was created, and still has. Only a
+shard's leader knows whether any have been garbage collected (`shard/leader/changes.py`).
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from shardforge.storage.sst.pairs import Pairs
 
 SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 64, small=2)
-"""Up to this many changed spans are read from the files. RocksDB seeks more of them in less time."""
+"""Up to this many changed spans are read directly from the files. For more, RocksDB's seeks are faster."""
 LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 50_000, small=40)
-"""A list of versions ends after this many pairs were read, however few of them are new."""
+"""`versions` returns after examining this many pairs, however few of them are new."""
 
 _end_of: Final = itemgetter(1)
 
 
 class ChangeReader:
-    """Reads the changes after one timestamp. It yields, also while it is made."""
+    """Reads the changes after one timestamp. Its methods, including the constructor, may yield."""
 
     def __init__(self, engine: Engine, notes: ChangeNotes, after: int) -> None:
         self._engine = engine
@@ -43,17 +43,17 @@ class ChangeReader:
         self._notes = notes
         self._changed = notes.changed_spans(after, b"")
         self.uses = 0
-        """How often it was asked for pairs."""
+        """The number of calls to `pairs`."""
 
     def _changed_from(self, key: bytes) -> Changed:
-        """What has changed at a user key, and behind it."""
+        """Return the changed spans at and after a user key."""
         changed = self._changed
         if not changed.start <= key < changed.end:
             changed = self._changed = self._notes.changed_spans(self._after, key)
         return changed
 
     def pairs(self, start: bytes, end: bytes, *, stubs: bool = False) -> Iterator[Pair]:
-        """Scan the engine's versions, or its remembered deletions, in [start, end). Unchanged keys may be left out."""
+        """Scan the engine's versions or deletion records in [start, end). Unchanged keys may be omitted."""
         engine, kind = self._engine, start[:1]
         scan = engine.scan_stubs if stubs else engine.scan
         self.uses += 1
@@ -71,7 +71,7 @@ class ChangeReader:
             for pair in scan(low, high):
                 is_empty = False
                 yield pair
-            if is_empty and start < end:  # few keys have remembered deletions, so one seek passes many spans
+            if is_empty and start < end:  # few keys have deletion records, so one seek skips many spans
                 following = engine.first_stub(start, end)
                 start = end if following is None else following[0]
             yield_point()
@@ -79,9 +79,9 @@ class ChangeReader:
     def versions(
         self, start: bytes, end: bytes, until: int, count_max: int
     ) -> tuple[list[tuple[bytes, Timestamp]], bytes]:
-        """Return the keys and timestamps of the first changes in a span of user keys, and the key to go on from.
+        """Return the keys and timestamps of the first changes in a span of user keys, and the key to resume from.
 
-        That key is empty at the end. The versions of one key come together, even beyond `count_max`.
+        The resume key is empty at the end. All versions of one key are returned together, even beyond `count_max`.
         """
         found: list[tuple[bytes, Timestamp]] = []
         newest, oldest = mvcc.newest_suffix(until), mvcc.newest_suffix(self._after)
@@ -100,8 +100,12 @@ class ChangeReader:
         return found, b""
 
     def columns(self, checkpoint: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
-        """Like `pairs`, for the versions of a checkpoint's engine. Of these only the changes are sure to be right."""
-        from shardforge.storage.sst.long_scans import in_columns, pairs_between  # it loads pyarrow, as only workers do
+        """Like `pairs`, but read a checkpoint's versions as columns.
+
+        Only the changed versions are guaranteed correct.
+        """
+        # Loads pyarrow, which only workers should.
+        from shardforge.storage.sst.long_scans import in_columns, pairs_between
 
         _, known_until, spans = self._changed_from(start[1:])
         if len(spans) > SPANS_MAX or known_until < min(end[1:], b"\xff"):

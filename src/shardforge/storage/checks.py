@@ -1,6 +1,6 @@
-"""Checks of files in pieces, for whoever reads everything slowly.
+"""Defines incremental file checks, for background tasks that read all data at a limited rate.
 
-A check reads about this many bytes in each call. It reports how many those were, and whether there is more.
+A `Check` takes the approximate number of bytes to read. It returns the number that it read, and whether more remain.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 type Check = Callable[[int], tuple[int, bool]]
-"""Raises: DamageError, which whoever made the check remembers as well."""
+"""Raises DamageError, which the check's creator also records."""
 
 
 def reading(path: Path) -> Check:
-    """Read a file as it is, so that it is in the system's cache. One that is gone by now has nothing to read."""
+    """Return a check that reads a file's raw bytes into the OS page cache. A deleted file counts as empty."""
     position = 0
 
     def read(size: int) -> tuple[int, bool]:

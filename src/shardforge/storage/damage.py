@@ -1,7 +1,7 @@
-"""Bytes on disk that are not what was written there, or cannot be read at all, told apart from every other failure.
+"""Defines `DamageError`, which distinguishes corrupt or unreadable data on disk from all other failures.
 
-A replica whose files are damaged is rebuilt from the other nodes. So whoever finds damage raises `DamageError`, naming
-the file; nothing else may raise it.
+A replica with corrupt files is rebuilt from the other nodes. So code that detects corruption must raise `DamageError`
+and name the file, and no other failure may raise it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from shardforge.errors import StorageError
 UNREADABLE: Final = frozenset(
     number for number, name in errno.errorcode.items() if name in ("EIO", "ENOENT", "EUCLEAN", "EBADMSG")
 )
-"""The errors of a read when the disk or the file system has lost the file. Only Linux has EUCLEAN."""
+"""The read errors that mean the disk or file system has lost the file. Only Linux has EUCLEAN."""
 
 
 class DamageError(StorageError):
@@ -24,7 +24,7 @@ class DamageError(StorageError):
 
 
 def unreadable(error: OSError, doing: str) -> DamageError | None:
-    """The damage that made a read fail; None when it failed for another reason."""
+    """Return a DamageError if a read failed because of corruption, and None if it failed for another reason."""
     if error.errno in UNREADABLE:
-        return DamageError(f"data is damaged: could not {doing}: {error.strerror}")
+        return DamageError(f"data is corrupt: could not {doing}: {error.strerror}")
     return None

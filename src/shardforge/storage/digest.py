@@ -1,7 +1,8 @@
-"""The digest of an engine's pairs, which does not depend on how they lie in files or in which blocks they come.
+"""Computes a digest of an engine's pairs that is independent of their layout in files and blocks.
 
-Four streams are hashed apart: the keys, the values, and the lengths of each. So a block of columns needs no step for
-each pair. The hash is XXH3 of 128 bits, which finds accidents and does not stand up to an attacker.
+Four streams are hashed separately: the keys, the values, and the lengths of each. A columnar block can therefore be
+hashed without a step per pair. The hash is 128-bit XXH3, which detects accidental differences but is not
+cryptographically secure.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _PAIRS_AT_ONCE: Final = 4096
 
 
 class Summary(NamedTuple):
-    """The digest of some pairs, their number, and their bytes."""
+    """The digest of a set of pairs, their count, and their total size in bytes."""
 
     digest: str
     pairs: int
@@ -33,7 +34,7 @@ class Summary(NamedTuple):
 
 
 class Digester:
-    """Takes pairs in the order of their keys."""
+    """Accumulates the digest of pairs, which must be added in key order."""
 
     def __init__(self) -> None:
         self._keys, self._key_lengths = xxh3_128(), xxh3_128()
@@ -41,7 +42,7 @@ class Digester:
         self._pairs = self._size = 0
 
     def add(self, pairs: Sequence[Pair]) -> None:
-        """Take some pairs."""
+        """Add pairs to the digest."""
         for side, (stream, lengths) in enumerate(
             ((self._keys, self._key_lengths), (self._values, self._value_lengths))
         ):
@@ -52,7 +53,7 @@ class Digester:
         self._pairs += len(pairs)
 
     def add_columns(self, pairs: Pairs) -> None:
-        """Take pairs that are columns."""
+        """Add pairs in columnar form to the digest."""
         import numpy as np
 
         from shardforge.storage.rows.rowblocks import bytes_at
@@ -73,24 +74,25 @@ class Digester:
         self._pairs += len(pairs.keys)
 
     def summary(self) -> Summary:
-        """The summary of all pairs so far."""
+        """Return the summary of all pairs added so far."""
         streams = self._keys, self._key_lengths, self._values, self._value_lengths
         return Summary(xxh3_128(b"".join(one.digest() for one in streams)).hexdigest(), self._pairs, self._size)
 
 
 def replicated(pairs: Sequence[Pair]) -> list[Pair]:
-    """The pairs without the notes, of which each replica has its own."""
+    """Filter out the change notes, which differ between replicas."""
     return [pair for pair in pairs if not NOTES[0] <= pair[0] < NOTES[1]]
 
 
 def summary_of_copy(path: Path) -> Summary:
-    """The summary of an engine's checkpoint, from the blocks of its files. It blocks. Raises StorageError."""
+    """Summarize an engine's checkpoint by reading its files' blocks directly. Blocks. Raises StorageError."""
     from shardforge.storage.rocksdb.checkpoints import open_copy
     from shardforge.storage.sst.long_scans import pairs_between
 
     copy, digester = open_copy(path), Digester()
     try:
-        for pairs in copy.engine.batches(b"", _VERSIONS, _PAIRS_AT_ONCE):  # only the engine knows the pieces among them
+        # Only the engine can decode the large-value pieces here.
+        for pairs in copy.engine.batches(b"", _VERSIONS, _PAIRS_AT_ONCE):
             digester.add(replicated(pairs))
         for columns in pairs_between(copy, _VERSIONS, _END, _PAIRS_AT_ONCE):
             digester.add_columns(columns)

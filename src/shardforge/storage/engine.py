@@ -1,9 +1,13 @@
-"""The Engine port: one shard's bytes in key order.
+"""Defines the `Engine` interface: an ordered key-value store that holds one shard's data.
 
-Two implementations, `memory` and `rocksdb`, pass the same tests. Calls are synchronous; what can take
-long (`flush`, `checkpoint`, `compact`, long scans) belongs on a thread through the Blocking port.
-An engine has no log: a write is durable only once a later `flush()` has returned. After a crash the
-engine holds some prefix of the batches written, each whole or not at all; and every file linked by `ingest`.
+The two implementations, `memory` and `rocksdb`, pass the same tests. Calls are synchronous. Those that can be slow
+(`flush`, `checkpoint`, `compact` and long scans) should run on a thread, through the `Blocking` port.
+
+An engine has no write-ahead log, so a write is durable only once a later `flush()` has returned. After a crash, the
+engine holds a prefix of the written batches, each applied atomically, and every file that `ingest` has linked.
+
+A *stub* is a short placeholder that some methods return instead of a very large value. A *mirror* is a read-only
+instance of an engine that belongs to another process on the same machine.
 """
 
 from __future__ import annotations
@@ -22,25 +26,25 @@ if TYPE_CHECKING:
 
 Pair = tuple[bytes, bytes]
 Write = tuple[bytes, bytes | None]
-"""A key and its new value; None removes the key."""
+"""A key and its new value. A value of None deletes the key."""
 
 Compression = Literal["none", "lz4", "zstd", "snappy"]
 
 
 class EngineClosedError(StorageError):
-    """The data being read is not on this node any more: the replica was removed, or got another state, meanwhile."""
+    """The data being read is no longer on this node, because the replica was removed or its state was replaced."""
 
     default_sqlstate = "40001"
 
     def __init__(self) -> None:
         super().__init__(
-            "the shard that was being read is not on this node any more",
+            "the shard that was being read is no longer on this node",
             hint="The transaction might succeed if retried.",
         )
 
 
 class EngineError(StorageError):
-    """The engine could not do something, and may refuse everything until it is opened again."""
+    """An engine operation failed. The engine may reject all further operations until it is reopened."""
 
 
 class DataFile(NamedTuple):
@@ -50,38 +54,38 @@ class DataFile(NamedTuple):
     last: bytes
     size: int
     removed: int = 0
-    """The removals that it holds."""
+    """The number of tombstones in the file."""
 
 
 class Removals(NamedTuple):
-    """What an engine's files say was removed, and is not compacted yet."""
+    """The deletions that are recorded in an engine's files and have not been compacted yet."""
 
     spans: list[tuple[bytes, bytes]]
-    """The spans that were emptied."""
+    """The spans of range deletions."""
     keys: int
-    """The number of single keys."""
+    """The number of single-key deletions."""
     around_keys: tuple[bytes, bytes]
-    """All those keys lie between these two."""
+    """Bounds that contain all single-key deletions."""
 
 
 class Reader(Protocol):
-    """The reading interface of an engine and of its snapshots. Spans are half-open: start <= key < end."""
+    """The read interface of an engine and its snapshots. Spans are half-open: start <= key < end."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
+        """Return the value stored under exactly `key`, or None."""
         ...
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span; cheaper than a scan."""
+        """Return the first pair in the span. This is cheaper than a scan."""
         ...
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it; sees the state at this call."""
+        """Iterate over the span's pairs in forward or reverse key order, as of the time of this call."""
         ...
 
 
 class Outline:
-    """An engine as a reader that does not read large values: their stubs stand in their place."""
+    """A `Reader` over an engine that returns stubs instead of reading large values."""
 
     __slots__ = ("first", "get", "scan")
 
@@ -92,7 +96,7 @@ class Outline:
 
 
 class Sparse:
-    """An engine as a reader of intents and records, most of which are removed soon. Large values are stubs."""
+    """A `Reader` over an engine for intents and records, most of which are soon deleted. Large values are stubs."""
 
     __slots__ = ("first", "get", "scan")
 
@@ -103,21 +107,22 @@ class Sparse:
 
 
 class Snapshot(Reader, Protocol):
-    """The engine's state at one moment; later writes do not show."""
+    """A point-in-time view of the engine. Later writes are not visible."""
 
     def close(self) -> None:
-        """Let the engine forget the state; the snapshot is not used afterwards."""
+        """Release the snapshot. It must not be used afterwards."""
         ...
 
 
 class Walk(Protocol):
-    """An iterator over the engine's state at one moment. Its steps are attributes, so that they cost one call each.
+    """An iterator over a point-in-time view of the engine. Its operations are attributes, so each costs only one call.
 
-    After a seek it stands on the nearest pair, which may lie outside the span. `key()` is None where it stands on none.
+    A seek positions it on the nearest pair, which may be outside the span. `key()` returns None if it is not on any
+    pair.
     """
 
     bound: bytes | None
-    """It finds no key from here on; None: it serves any span."""
+    """The iterator's exclusive upper bound, or None if it can be used for any span."""
 
     @property
     def key(self) -> Any: ...
@@ -129,38 +134,44 @@ class Walk(Protocol):
     def previous(self) -> Any: ...
 
     def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
-        """Go to the first pair of a span, or in reverse to the last. Steps have to keep that direction."""
+        """Seek to the span's first pair, or to its last if `reverse`.
+
+        Subsequent steps must go in the same direction.
+        """
         ...
 
     def gave_up(self) -> bool:
-        """Why it stands on no pair: it met many removed keys, or else there is none. Raises: StorageError."""
+        """Whether it is on no pair because it hit too many tombstones, rather than the end. Raises StorageError."""
         ...
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
-        """The large value for a stub. It yields meanwhile, and needs a seek afterwards."""
+        """Read the large value for a stub. This may yield, and the iterator needs a new seek afterwards."""
         ...
 
     def end_read(self, steps: int) -> None:
-        """Its user has taken so many steps since the last call. An engine learns from slow ones when to flush."""
+        """Report the number of steps since the last call. The engine uses slow steps to decide when to flush."""
         ...
 
     def is_current(self) -> bool:
-        """Whether nothing has been written since its moment."""
+        """Whether nothing has been written since the iterator's view was taken."""
         ...
 
     def close(self) -> None:
-        """Let the engine have it back; it is not used afterwards."""
+        """Return the iterator to the engine. It must not be used afterwards."""
         ...
 
 
 class Readable(Reader, Protocol):
-    """What queries need of an engine, and of a mirror of one."""
+    """The interface that queries need from an engine or from a mirror."""
 
     damage: DamageError | None
-    """The first damage that anybody met here, readers of snapshots included."""
+    """The first corruption that any reader has detected, including readers of snapshots."""
 
     def walk(self, end: bytes, *, thorough: bool = False) -> Walk:
-        """A walk over the state now, for keys below `end` at least. A `thorough` one never gives up, and costs more."""
+        """Open an iterator on the current state, for keys below `end`.
+
+        A `thorough` one never gives up, but costs more.
+        """
         ...
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
@@ -172,15 +183,15 @@ class Readable(Reader, Protocol):
         ...
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """The keys of the span, in order, without reading their values; the state at this call."""
+        """Iterate over the span's keys in order, as of the time of this call, without reading their values."""
         ...
 
 
 class MirrorEngine(Readable, Protocol):
-    """The engine of another process on this machine, as it was at the last catch-up. All failures are DamageErrors."""
+    """Another local process's engine, as of the last `catch_up`. All its failures are DamageErrors."""
 
     def catch_up(self) -> bool:
-        """Take over what was written since. After False, nothing may be read before a further call returns True."""
+        """Load the writes since the last call. After False, nothing may be read until a later call returns True."""
         ...
 
     @property
@@ -193,62 +204,71 @@ class MirrorEngine(Readable, Protocol):
         ...
 
     def close(self) -> None:
-        """Follow the engine no more. Scans that have begun may go on."""
+        """Stop following the engine. Scans that have already started may continue."""
         ...
 
 
 class Engine(Readable, Protocol):
-    """One shard's bytes. Writes come from one thread at a time; reads and flushes from any."""
+    """The key-value store of one shard. Only one thread may write at a time, but any thread may read or flush."""
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """Like `scan_stubs`, for spans where many keys were removed. It yields, so others' writes may show."""
+        """Like `scan_stubs`, for spans with many tombstones. It may yield, so concurrent writes may be visible."""
         ...
 
     def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
-        """All keys of the spans, if they are found at once. None: they are more, or large, or hard to read."""
+        """Return all keys in the spans if that is quick.
+
+        Return None if they are too many, too large or slow to read.
+        """
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values under `keys`, in their order."""
+        """Return the values stored under `keys`, in order."""
         ...
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, `size` at a time: the quickest way to read many."""
+        """Iterate over the span's pairs in key order, `size` at a time. This is the fastest way to read many."""
         ...
 
     def write(self, batch: Batch) -> None:
-        """Apply all of `batch`, in order, at once: readers and crashes see all of it or nothing."""
+        """Apply `batch` in order and atomically, with respect to both readers and crashes."""
         ...
 
     @property
     def has_large_values(self) -> bool:
-        """Whether reading one of its values may take long."""
+        """Whether any value is large enough that reading it may be slow."""
         ...
 
     def write_in_steps(self, batch: Batch) -> Iterator[None]:
-        """Write a batch in short steps. Others may read between them: they see the last one's work."""
+        """Write a batch in short steps.
+
+        Other tasks may read between steps, and see the batch only after the last one.
+        """
         ...
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
-        """A piece of the large value that `key` is about to get. Nobody sees it, and the engine may ignore it."""
+        """Store in advance a piece of the large value that `key` will get.
+
+        It is invisible, and the engine may ignore it.
+        """
         ...
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """A few bytes that stand for that value in a batch; None unless the engine has all its pieces."""
+        """Return a stub for that value to use in a batch, or None unless the engine has all its pieces."""
         ...
 
     def end_ahead(self, key: bytes | None) -> None:
-        """Remove what was written ahead for a key and has not become its value; None: for any key."""
+        """Discard the pieces stored in advance for `key` that have not become its value. None means all keys."""
         ...
 
     def delete_span(self, start: bytes, end: bytes) -> None:
-        """Remove every key of the span."""
+        """Delete every key in the span."""
         ...
 
     def begin_showing(self) -> str:
-        """Let mirrors see the writes from now on, and return the name by which they open the engine.
+        """Make all further writes visible to mirrors, and return the name by which they open the engine.
 
-        They see earlier writes only after the next `flush`.
+        Earlier writes become visible to them only after the next `flush`.
         """
         ...
 
@@ -258,13 +278,13 @@ class Engine(Readable, Protocol):
         ...
 
     def end_showing(self) -> None:
-        """Save the cost of showing the writes."""
+        """Stop making writes visible to mirrors, which saves the cost of doing so."""
         ...
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
-        """Add the pairs of a sorted file (`storage.sst.writer`), given in pieces, at once and durably; blocks.
+        """Atomically and durably add the pairs of a sorted file (`storage.sst.writer`), given in pieces. Blocks.
 
-        To do so again changes nothing.
+        This is idempotent.
         """
         ...
 
@@ -273,89 +293,91 @@ class Engine(Readable, Protocol):
         ...
 
     def write_rate(self) -> float:
-        """How many bytes a second `write` takes now without making its caller wait: infinite nearly always.
+        """Return the bytes per second that `write` currently accepts without stalling. This is almost always infinite.
 
-        Raises: StorageError when the engine has to be opened again; NoSpaceError if a full disk is the reason.
+        Raises: StorageError if the engine must be reopened, and NoSpaceError if a full disk is the reason.
         """
         ...
 
     def snapshot(self) -> Snapshot:
-        """The state now."""
+        """Take a snapshot of the current state."""
         ...
 
     def flush(self) -> None:
-        """Return once every write made before the call is durable. Raises NoSpaceError where they do not fit."""
+        """Make all earlier writes durable before returning. Raises NoSpaceError if they do not fit on the disk."""
         ...
 
     def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
-        """Make `path`, which must not exist, an independent copy of the present state.
+        """Create an independent copy of the current state at `path`, which must not exist.
 
-        With `accounts` (`encoding.accounts`), only their versions have to be current, and no crash has to be survived.
+        With `accounts` (`encoding.accounts`), only their versions need to be current, and the copy need not survive a
+        crash.
         """
         ...
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Give back the space of removed keys in the span. Raises NoSpaceError where that needs more room."""
+        """Reclaim the space of deleted keys in the span. Raises NoSpaceError if compaction needs more free space."""
         ...
 
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
-        """Flush, and return about how many bytes the files still hold of each of these emptied spans; blocks."""
+        """Flush, and estimate how many bytes the files still hold for each of these deleted spans. Blocks."""
         ...
 
     def data_files(self) -> list[DataFile]:
-        """Flush, and list the files; blocks."""
+        """Flush, and list the data files. Blocks."""
         ...
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
-        """The spans of files in which nothing counts any more; blocks."""
+        """Return the spans of files that contain no live data. Blocks."""
         ...
 
     def removals(self) -> Removals:
-        """What the files say was removed since they were compacted. It reads no pair; blocks."""
+        """Return the uncompacted deletions, from file metadata and without reading any pair. Blocks."""
         ...
 
     def approximate_size(self) -> int:
-        """Bytes held on disk and in memory, roughly."""
+        """Return the approximate size on disk and in memory, in bytes."""
         ...
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """A few hundred keys of a span in order, each with about the bytes that files hold from it to the next; blocks.
+        """Sample a few hundred keys of a span in order, each with the estimated file bytes up to the next one. Blocks.
 
-        What was removed does not count. None: the files hold so little that the pairs are to be read instead.
+        Deleted data is not counted. Returns None if the files hold so little that the caller should read the pairs
+        instead.
         """
         ...
 
     def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
-        """About how many bytes the versions of some accounts take, within a span of user keys; blocks."""
+        """Estimate the bytes that the versions of each account take within a span of user keys. Blocks."""
         ...
 
     def share_before(self, key: bytes) -> float:
-        """About which part of what is stored has smaller keys: 0 to 1."""
+        """Estimate the fraction of the stored data that has smaller keys, from 0 to 1."""
         ...
 
     def statistics(self) -> dict[str, int]:
-        """The engine's metrics, by name; the names are the implementation's. Some look at every file."""
+        """Return the engine's metrics, under implementation-specific names. Some of them inspect every file."""
         ...
 
     def figure(self, name: str) -> int:
-        """One of the `statistics`, or 0 if the engine has none of that name."""
+        """Return one of the `statistics`, or 0 if the engine has none of that name."""
         ...
 
     def keep_files(self) -> None:
-        """Rewrite no files from now on: some are damaged."""
+        """Stop rewriting files by compaction, because some of them are corrupt."""
         ...
 
     def exchange(self, other: Self) -> None:
-        """Go on as another engine that holds the same, and let that one be what this one was: readers see no change."""
+        """Swap the underlying storage with another engine that holds the same data. Readers see no change."""
         ...
 
     def checks(self) -> Iterator[Check]:
-        """Checks that together read everything that is in files, past all caches of the engine's own."""
+        """Return checks that together read all data in the files, bypassing the engine's own caches."""
         ...
 
     def close(self) -> None:
-        """Release files and memory. Does not flush.
+        """Release files and memory, without flushing.
 
-        Whoever reads afterwards gets EngineClosedError; snapshots from before go on as long as their files can be read.
+        Later reads raise EngineClosedError. Existing snapshots keep working as long as their files can be read.
         """
         ...

@@ -1,6 +1,7 @@
-"""The port that opens engines by their folders, and RocksDB's adapter. The simulator's is in `sim/disks.py`.
+"""Defines the interface for opening engines by directory, and implements it for RocksDB. `sim/disks.py` simulates it.
 
-The data directory makes, renames and removes an engine's folder through `Files`. Only the engine knows what is in it.
+The data directory creates, renames and removes an engine's directory through `Files`. Only the engine knows its
+contents.
 """
 
 from __future__ import annotations
@@ -20,38 +21,41 @@ from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImpor
 
 
 class Engines(Protocol):
-    """The engines of one process. Every method may block, except `receive`."""
+    """The factory for one process's engines. Every method except `receive` may block."""
 
     kind: str
-    """The kind of files that they export and receive."""
+    """The format of the files that these engines export and receive."""
 
     def new_folder(self, shard: Path) -> Path:
-        """A free name for the folder of another engine of the shard."""
+        """Return an unused directory name for another engine of the shard."""
 
     def open(self, folder: Path, *, damaged: bool = False, roomy: bool = False) -> Engine:
-        """Open the engine in a folder, which is made if it is missing. See `RocksEngine`. Raises StorageError."""
+        """Open the engine in a directory, creating it if it is missing. See `RocksEngine`. Raises StorageError."""
 
     def folder_of(self, engine: Engine) -> Path:
-        """The folder in which an engine's present state was opened."""
+        """Return the directory in which an engine's current state was opened."""
 
     def retire(self, engine: Engine) -> None:
-        """Let an engine change no file any more, so that another one can open its folder. Reads go on."""
+        """Stop an engine from modifying its files, so that another one can open its directory. Reads still work."""
 
     def checkpoint(self, engine: Engine, folder: Path) -> None:
-        """Make a new folder with the engine's present state."""
+        """Create a new directory with a copy of the engine's current state."""
 
     def export(self, engine: Engine, folder: Path) -> Export:
-        """Make files of the engine's present state, for another node. They may lie in this new folder."""
+        """Export the engine's current state as files for another node. They may be stored in the new `folder`."""
 
     def receive(self, folder: Path) -> Import:
-        """Return what makes an engine of another node's files, in a new folder."""
+        """Return an `Import` that builds an engine in a new directory from another node's files."""
 
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
-        """Make a new folder of the whole data files in one that does not open. Name the others. Raises DamageError."""
+        """Rebuild an engine that cannot be opened in a new directory, from its intact data files.
+
+        Returns the names of the other data files. Raises DamageError.
+        """
 
 
 class RocksEngines:
-    """`Engines` in RocksDB, on the operating system's files."""
+    """Implements `Engines` with RocksDB, on the real file system."""
 
     kind = ROCKSDB
 
@@ -60,37 +64,37 @@ class RocksEngines:
         self._compression = compression
 
     def new_folder(self, shard: Path) -> Path:
-        """A name that this process has not used yet."""
+        """Return a directory name that this process has not used yet."""
         return new_folder(shard)
 
     def open(self, folder: Path, *, damaged: bool = False, roomy: bool = False) -> Engine:
-        """Open an instance, which shares its memory with the others."""
+        """Open a RocksDB instance, which shares its memory with the other instances."""
         return RocksEngine(folder, self._memory, self._compression, damaged=damaged, roomy=roomy)
 
     def folder_of(self, engine: Engine) -> Path:
-        """The folder of the instance."""
+        """Return the instance's directory."""
         assert isinstance(engine, RocksEngine)
         return engine.path
 
     def retire(self, engine: Engine) -> None:
-        """End the instance's flushes and compactions."""
+        """Stop the instance's flushes and compactions."""
         assert isinstance(engine, RocksEngine)
         engine.retire()
 
     def checkpoint(self, engine: Engine, folder: Path) -> None:
-        """Link the instance's files into the folder."""
+        """Hard-link the instance's files into the directory."""
         engine.checkpoint(folder)
 
     def export(self, engine: Engine, folder: Path) -> Export:
-        """A checkpoint in the folder."""
+        """Export a checkpoint, which is created in the directory."""
         return RocksExport(engine, folder)
 
     def receive(self, folder: Path) -> Import:
-        """A place for the files of such a checkpoint."""
+        """Prepare to receive the files of an exported checkpoint."""
         return RocksImport(folder, self.open)
 
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
-        """Link the tables into the folder, and have RocksDB list them."""
+        """Hard-link the SST files into the directory, and have RocksDB build a new manifest for them."""
         folder.mkdir(mode=0o700)
         for file in matching(OS_FILES, damaged, "*.sst"):
             (folder / file.name).hardlink_to(file)

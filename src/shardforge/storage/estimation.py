@@ -1,8 +1,10 @@
-"""How many rows a span of keys has, and bytes: counted if they are few, else estimated from a sample.
+"""Computes the number of rows and bytes in a span: exactly if the span is small, and otherwise from a sample.
 
-The keys form a binary trie: a stretch of them is divided at the first bit in which its first and its last key differ.
-That follows the keys wherever they lie, in heaps or far apart. A stretch of few pairs is read. Of the others only some
-are divided further at each level, evenly spread, and each of these stands for its neighbours too.
+The keys are treated as a binary trie. A range of keys, called a *stretch*, is split at the first bit in which its first
+and last keys differ. This adapts to both clustered and sparse keys. A stretch with few pairs is read completely. Of the
+larger stretches, only an evenly spread subset is split further at each level, and each of those is weighted to
+represent its neighbours.
+
 PURE. Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """
 
@@ -19,43 +21,46 @@ from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.rocksdb.large_values import is_stub, stub_of
 
 COUNTED_MAX: Final = 4000
-"""A span of this many versions is counted, unless they are more than a megabyte."""
+"""A span with up to this many versions is counted exactly, unless they exceed a megabyte."""
 _RUN: Final = 9
-"""A stretch of this many pairs is read. With one more, that is two chunks of the engine's scans."""
+"""A stretch with up to this many pairs is read completely.
+
+With one extra pair, that is two chunks of an engine scan.
+"""
 _WIDTH: Final = 64
-"""This many stretches are divided at each level: a million rows take a tenth of a second."""
+"""Number of stretches to split at each level. A million rows then take a tenth of a second."""
 _WIDTH_MIN: Final = 4
 _PAIR_BYTES: Final = 2000
-"""Where pairs are larger, the sample is smaller."""
+"""If the average pair is larger than this, the sample shrinks proportionally."""
 _GUESS_MAX: Final = 1 << 16
 _VERSIONS_MAX: Final = 50_000
-"""No more versions of single rows are counted in one span."""
+"""Maximum number of versions to count in one span for stretches that contain a single row."""
 _RARE: Final = 4
-"""Rows with many versions stand only for themselves, unless the sample has more of them."""
+"""Rows with many versions are treated as outliers with weight 1, unless the sample has more than this many."""
 _SUFFIX: Final = 8
-"""Bytes of a version's key behind the row's."""
+"""The length of the suffix that follows the row's key in a version's key."""
 
 
 Owns = Callable[[bytes], bool] | None
-"""Tells which keys count, where others lie between them; None: all do."""
+"""A predicate that selects the keys to count when tables are interleaved. None counts all keys."""
 Part = tuple[Engine, bytes, bytes, Owns]
 """A span of keys in an engine."""
 
 
 class Amount(NamedTuple):
-    """The contents of a span, in numbers. Versions and bytes include those of deleted and changed rows."""
+    """The size of a span. `versions` and `bytes` include the old versions of deleted and updated rows."""
 
     rows: int
     versions: int
     bytes: int
 
     def plus(self, other: Amount) -> Amount:
-        """Both together."""
+        """Return the sum of two amounts."""
         return Amount(self.rows + other.rows, self.versions + other.versions, self.bytes + other.bytes)
 
 
 class _Stretch(NamedTuple):
-    """Neighbouring pairs, and for how many such stretches they stand."""
+    """A range of adjacent pairs. `weight` is the number of such ranges that it represents."""
 
     start: bytes
     end: bytes
@@ -72,9 +77,10 @@ class _Sample(NamedTuple):
 
 
 def amount_of(parts: Sequence[Part], *, rough: bool = False, parts_in_all: int = 1) -> Amount:
-    """About how much some spans hold together. The errors of many spans cancel out, so each gets a smaller sample.
+    """Estimate the total size of several spans. Their errors tend to cancel out, so each gets a smaller sample.
 
-    `rough`: from the smallest sample, which takes a few milliseconds. `parts_in_all`: how many the caller adds up.
+    `rough` uses the smallest sample, which takes a few milliseconds. `parts_in_all` is the total number of spans that
+    the caller will add up.
     """
     width = _WIDTH_MIN if rough else round(_WIDTH / math.sqrt(max(len(parts), parts_in_all)))
     samples = [sample for part in parts for sample in _samples(*part, width)]
@@ -82,7 +88,7 @@ def amount_of(parts: Sequence[Part], *, rough: bool = False, parts_in_all: int =
 
 
 def cuts_of_span(engine: Engine, start: bytes, end: bytes, parts: int) -> list[bytes]:
-    """Keys that cut [start, end) into about equal parts; none where it holds little."""
+    """Return keys that split [start, end) into roughly equal parts, or none if the span is small."""
     samples = sorted(_samples(engine, start, end, None, _WIDTH // 2))
     total, before = sum(one.amount.versions * one.weight for one in samples), 0.0
     found: list[bytes] = []
@@ -101,7 +107,7 @@ def _amount(pairs: Iterable[Pair], owns: Owns) -> Amount:
             yield_point()
         if owns is None or owns(key[1:]):
             large = stub_of(value) if is_stub(value) else None
-            rows += key[:-_SUFFIX] != before and key[-1] & 1  # the newest version is no tombstone
+            rows += key[:-_SUFFIX] != before and key[-1] & 1  # the newest version is not a tombstone
             versions += 1
             size += len(key) + (len(value) if large is None else large.size)
             before = key[:-_SUFFIX]
@@ -141,14 +147,14 @@ def _samples(engine: Engine, start: bytes, end: bytes, owns: Owns, width: int) -
 
 
 def _guess(first: bytes, near: bytes, last: bytes) -> float:
-    """How large a stretch looks, by how far its first run reaches. Keys lie unevenly, so the root is taken."""
+    """Guess a stretch's size from the key range of its first pairs. The square root allows for uneven keys."""
     length = max(len(first), len(near), len(last))
     low, middle, high = (int.from_bytes(key[:-_SUFFIX].ljust(length, b"\x00")) for key in (first, near, last))
     return math.sqrt(max(1, min(_GUESS_MAX, (high - low) // (middle - low)))) if middle > low else 1.0
 
 
 def _thinned(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
-    """About `width` of the stretches, which stand for all. Those that look large are more likely among them."""
+    """Sample about `width` stretches to represent all, favouring those that appear to be large."""
     step = sum(stretch.weight * stretch.guess for stretch in stretches) / width if len(stretches) > width else 0.0
     owed = step / 2
     for stretch in stretches:
@@ -161,7 +167,7 @@ def _thinned(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
 
 
 def _halves(stretch: _Stretch) -> tuple[_Stretch, _Stretch]:
-    """A stretch of several rows, divided at the first bit in which its first and its last key differ."""
+    """Split a stretch of several rows at the first bit in which its first and last keys differ."""
     first, last = stretch.start, stretch.end
     at = next(at for at, (low, high) in enumerate(zip(first, last, strict=False)) if low != high)
     below = (first[at] ^ last[at]).bit_length() - 1

@@ -1,8 +1,8 @@
-"""An engine's state as a set of files, on its way from one node to another.
+"""Defines the interfaces for transferring an engine's state from one node to another as a set of files.
 
-The sender makes an `Export`, and the receiver fills an `Import` of the same kind with its bytes.
-`storage/rocksdb/shipping.py` has RocksDB's kind. The kind of memory engines is here, and the simulator uses it.
-All methods block.
+The sender creates an `Export`, and the receiver writes its bytes into an `Import` of the same kind.
+`storage/rocksdb/shipping.py` implements them for RocksDB. This module implements them for in-memory engines, which the
+simulator uses. All methods block.
 """
 
 from __future__ import annotations
@@ -29,39 +29,39 @@ class ListedFile(NamedTuple):
 
 
 class Export(Protocol):
-    """The files of a state. They stay as they are, whatever the engine does."""
+    """The files of an exported state. They are unaffected by later changes to the engine."""
 
     @property
     def files(self) -> Sequence[ListedFile]: ...
 
     @property
     def place(self) -> str:
-        """Where another process of this machine can link the files, or nothing."""
+        """The location from which another process on this machine can hard-link the files, or ""."""
         ...
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Up to `size` bytes of a listed file. Raises OSError."""
+        """Read up to `size` bytes of a listed file. Raises OSError."""
         ...
 
     def close(self) -> None:
-        """Give back the space of the files."""
+        """Release the files' disk space."""
         ...
 
 
 class Import(Protocol):
-    """The files of a state while they arrive. It ends by `finish` or by `drop`."""
+    """Receives the files of an exported state. It must be ended with `finish` or `drop`."""
 
     def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
-        """Prepare for these files, link those that it can from an export's `place`, and return the others.
+        """Prepare to receive the files. Hard-link as many as possible from an export's `place`, and return the rest.
 
-        Raises NoSpaceError if they do not fit, and DamageError if no engine has such.
+        Raises NoSpaceError if they do not fit, and DamageError if they are not valid engine files.
         """
         ...
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
-        """Add the next bytes of a file. After its last ones, make it durable and check it.
+        """Append the next bytes of a file. Once the file is complete, make it durable and verify it.
 
-        Raises DamageError, OSError.
+        Raises DamageError and OSError.
         """
         ...
 
@@ -70,12 +70,12 @@ class Import(Protocol):
         ...
 
     def drop(self) -> None:
-        """Remove everything, also an engine that `finish` has opened. It waits for a call on another thread."""
+        """Remove everything, including an engine that `finish` has opened. Waits for any call on another thread."""
         ...
 
 
 class MemoryExport:
-    """One file with all pairs of a memory engine, and their checksum."""
+    """Exports an in-memory engine as one file that contains all its pairs and a checksum."""
 
     def __init__(self, engine: Engine) -> None:
         pairs = list(engine.scan(b"", b"\xff"))
@@ -85,37 +85,37 @@ class MemoryExport:
         self.place = ""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Up to `size` bytes of the file."""
+        """Read up to `size` bytes of the file."""
         return self._data[offset : offset + size]
 
     def close(self) -> None:
-        """Forget the file."""
+        """Discard the file."""
         self._data = b""
 
 
 class MemoryImport:
-    """Takes the file of a `MemoryExport`."""
+    """Receives the file of a `MemoryExport`."""
 
     def __init__(self, make_engine: Callable[[dict[bytes, bytes]], Engine] = MemoryEngine) -> None:
         self._make_engine = make_engine
         self._pieces: list[bytes] = []
 
     def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
-        """Return all files: memory has no links."""
+        """Return all the files, since nothing can be hard-linked in memory."""
         return files
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
-        """Keep the next bytes."""
+        """Append the next bytes."""
         self._pieces.append(data)
 
     def finish(self) -> Engine:
-        """An engine with the file's pairs. Raises DamageError."""
+        """Return an engine with the file's pairs. Raises DamageError."""
         whole = b"".join(self._pieces)
         data = whole[:-_CHECKSUM_BYTES]
         if whole[-_CHECKSUM_BYTES:] != crc32c(data).to_bytes(_CHECKSUM_BYTES):
-            raise DamageError("the pairs of another node have a wrong checksum")
+            raise DamageError("checksum mismatch in the data received from another node")
         return self._make_engine(dict(read_pairs(data)))
 
     def drop(self) -> None:
-        """Forget the bytes."""
+        """Discard the received bytes."""
         self._pieces = []

@@ -1,7 +1,7 @@
-"""The port for files: all that the data directory and the Raft log ask of a file system.
+"""Defines `Files`, the file system interface that the data directory and the Raft log use, and helpers on top of it.
 
-Durable means: `sync` returned for the file's bytes, and `sync_folder` for its name. `OsFiles` is the real one.
-The simulator's (`sim/files.py`) loses in a crash what is not durable.
+A file is durable once `sync` has returned for its contents and `sync_folder` for its directory entry. `OsFiles` is the
+real implementation. The simulator's (`sim/files.py`) loses non-durable data in a crash.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ from shardforge.ports import Blocking
 from shardforge.storage.private_files import create_file, create_folder, open_private
 
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
-"""On macOS, fsync leaves the bytes in the drive's cache. This command of fcntl empties the cache too."""
+"""On macOS, fsync leaves data in the drive's cache. This fcntl command flushes that cache too."""
 INODES_MIN: Final = 16
-"""A disk that can name fewer new files is full."""
+"""A disk with fewer free inodes than this counts as full."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _ZEROS: Final = 1 << 20
 
 
 class NoSpaceError(StorageError):
-    """The disk is full, and nothing was lost by it: the same call may be made again when there is room."""
+    """The disk is full. No data was lost, so the same call can be retried when there is free space."""
 
     default_sqlstate = "53100"
 
 
 class Status(NamedTuple):
-    """What the file system notes about a file or folder. `allocated` is the bytes that it takes of the disk."""
+    """The metadata of a file or directory. `allocated` is the disk space that it occupies, in bytes."""
 
     is_folder: bool
     size: int
@@ -48,81 +48,84 @@ class Status(NamedTuple):
 
 
 class Measure(NamedTuple):
-    """A disk's space in bytes, as the system reports it. The reserve counts as used."""
+    """A disk's space in bytes, as the operating system reports it. The reserve counts as used."""
 
     free: int
     total: int
 
 
 class Files(Protocol):
-    """Operations on files by descriptor and path; each raises OSError."""
+    """File operations by descriptor and by path. All of them raise OSError."""
 
     def open(self, path: Path, *, create: bool = False) -> int:
-        """A descriptor for reading and writing; with `create` the file must not exist."""
+        """Open a file for reading and writing, and return its descriptor. With `create`, the file must not exist."""
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write all of `data` at `offset`."""
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
-        """Allocate room and make the file that long, with zeros; syncs are cheaper within it."""
+        """Preallocate a range, extending the file with zeros. Syncs are cheaper within a preallocated range."""
 
     def truncate(self, descriptor: int, size: int) -> None:
-        """Make the file that long."""
+        """Set the file's size."""
 
     def sync(self, descriptor: int) -> None:
-        """Return once the file's bytes and size are on disk."""
+        """Make the file's contents and size durable."""
 
     def close(self, descriptor: int) -> None:
-        """Release a descriptor."""
+        """Close a descriptor."""
 
     def read(self, path: Path, offset: int = 0, size: int | None = None) -> bytes:
-        """Up to `size` bytes (default all) from `offset`."""
+        """Read up to `size` bytes from `offset`, or the whole remainder by default."""
 
     def rename(self, source: Path, target: Path) -> None:
-        """Give a file its final name, replacing what has it."""
+        """Rename a file, replacing any existing `target`."""
 
     def remove(self, path: Path) -> None:
         """Remove a file."""
 
     def discard(self, path: Path) -> None:
-        """Remove a large file. Its space may be free only a moment later."""
+        """Remove a large file. Its space may be freed asynchronously."""
 
     def sync_folder(self, path: Path) -> None:
-        """Return once the names in the folder are on disk."""
+        """Make the directory's entries durable."""
 
     def make_folder(self, path: Path) -> None:
-        """Make a folder and those above it, as far as they are missing."""
+        """Create a directory and any missing parents."""
 
     def remove_folder(self, path: Path) -> None:
-        """Remove a folder with all that is in it."""
+        """Remove a directory recursively."""
 
     def link(self, source: Path, target: Path) -> None:
-        """Give a file a second name."""
+        """Create a hard link."""
 
     def exists(self, path: Path) -> bool:
-        """Whether a file or folder has this name."""
+        """Whether a file or directory exists at this path."""
 
     def entries(self, folder: Path) -> list[Path]:
-        """The files and folders in a folder, by name."""
+        """List a directory's entries, sorted by name."""
 
     def status(self, path: Path) -> Status:
-        """Describe a file or folder."""
+        """Return the metadata of a file or directory."""
 
     def identity(self, path: Path) -> str:
-        """A name that no other file has, not even a copy on another machine."""
+        """Return an identifier that no other file has, not even a copy on another machine."""
 
     def measure(self, path: Path) -> Measure:
-        """The space of the disk that a folder lies on."""
+        """Return the free and total space of the disk that holds a directory."""
 
     def lock(self, path: Path) -> int:
-        """A descriptor that holds a file's lock. The file names the process. Raises BlockingIOError if it is held."""
+        """Lock a file, write the process id to it, and return its descriptor.
+
+        Raises BlockingIOError if it is locked.
+        """
 
 
 class OsFiles:
-    """The operating system's files."""
+    """Implements `Files` on the operating system's file system."""
 
     def open(self, path: Path, *, create: bool = False) -> int:
-        """A descriptor for reading and writing; with `create` the file must not exist."""
+        """Open a file for reading and writing, and return its descriptor. With `create`, the file must not exist."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         return open_private(path, flags)
 
@@ -133,34 +136,34 @@ class OsFiles:
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
-        """Allocate room and make the file that long, with zeros; syncs are cheaper within it."""
+        """Preallocate a range, extending the file with zeros. Syncs are cheaper within a preallocated range."""
         if hasattr(os, "posix_fallocate"):
             os.posix_fallocate(descriptor, offset, size)
             return
         end = offset + size
-        for start in range(os.fstat(descriptor).st_size, end, _ZEROS):  # a hole would take no room
+        for start in range(os.fstat(descriptor).st_size, end, _ZEROS):  # a sparse file would not reserve space
             self.write(descriptor, bytes(min(_ZEROS, end - start)), start)
 
     def truncate(self, descriptor: int, size: int) -> None:
-        """Make the file that long."""
+        """Set the file's size."""
         os.ftruncate(descriptor, size)
 
     def sync(self, descriptor: int) -> None:
-        """Return once the file's bytes and size are on disk."""
+        """Make the file's contents and size durable."""
         sync_data(descriptor)
 
     def close(self, descriptor: int) -> None:
-        """Release a descriptor."""
+        """Close a descriptor."""
         os.close(descriptor)
 
     def read(self, path: Path, offset: int = 0, size: int | None = None) -> bytes:
-        """Up to `size` bytes (default all) from `offset`."""
+        """Read up to `size` bytes from `offset`, or the whole remainder by default."""
         with path.open("rb") as file:
             file.seek(offset)
             return file.read(-1 if size is None else size)
 
     def rename(self, source: Path, target: Path) -> None:
-        """Give a file its final name, replacing what has it."""
+        """Rename a file, replacing any existing `target`."""
         source.replace(target)
 
     def remove(self, path: Path) -> None:
@@ -168,7 +171,7 @@ class OsFiles:
         path.unlink()
 
     def discard(self, path: Path) -> None:
-        """Remove a large file. A thread closes it last, and waits while the kernel frees its space: 40 ms for 64 MB."""
+        """Remove a large file. A thread does the last close, which blocks while space is freed (40 ms for 64 MB)."""
         held = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             self.remove(path)
@@ -176,7 +179,7 @@ class OsFiles:
             threading.Thread(target=os.close, args=(held,), name="discard").start()
 
     def sync_folder(self, path: Path) -> None:
-        """Return once the names in the folder are on disk."""
+        """Make the directory's entries durable."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             sync_whole(descriptor)
@@ -184,19 +187,19 @@ class OsFiles:
             os.close(descriptor)
 
     def make_folder(self, path: Path) -> None:
-        """Make a folder and those above it, as far as they are missing."""
+        """Create a directory and any missing parents."""
         create_folder(path, exist_ok=True)
 
     def remove_folder(self, path: Path) -> None:
-        """Remove a folder with all that is in it."""
+        """Remove a directory recursively."""
         shutil.rmtree(path)
 
     def link(self, source: Path, target: Path) -> None:
-        """Give a file a second name."""
+        """Create a hard link."""
         os.link(source, target)
 
     def exists(self, path: Path) -> bool:
-        """Whether a file or folder has this name. `Path.exists` would also say no if the disk fails."""
+        """Whether a file or directory exists. Unlike `Path.exists`, this raises on a disk error."""
         try:
             path.stat()
         except FileNotFoundError, NotADirectoryError:
@@ -204,27 +207,30 @@ class OsFiles:
         return True
 
     def entries(self, folder: Path) -> list[Path]:
-        """The files and folders in a folder, by name."""
+        """List a directory's entries, sorted by name."""
         return sorted(folder.iterdir())
 
     def status(self, path: Path) -> Status:
-        """Describe a file or folder."""
+        """Return the metadata of a file or directory."""
         found = path.stat()
         return Status(stat.S_ISDIR(found.st_mode), found.st_size, found.st_blocks * 512, found.st_mtime_ns)
 
     def identity(self, path: Path) -> str:
-        """A name that no other file has, not even a copy on another machine."""
+        """Return an identifier that no other file has, not even a copy on another machine."""
         found = path.stat()
         return f"{BOOT_ID.read_text(encoding='ascii').strip()}/{found.st_dev}/{found.st_ino}"
 
     def measure(self, path: Path) -> Measure:
-        """The space of the disk that a folder lies on."""
+        """Return the free and total space of the disk that holds a directory."""
         found = os.statvfs(path)
         names_left = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
         return Measure(found.f_bavail * found.f_frsize if names_left else 0, found.f_blocks * found.f_frsize)
 
     def lock(self, path: Path) -> int:
-        """A descriptor that holds a file's lock. The file names the process. Raises BlockingIOError if it is held."""
+        """Lock a file, write the process id to it, and return its descriptor.
+
+        Raises BlockingIOError if it is locked.
+        """
         descriptor = open_private(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -240,7 +246,7 @@ OS_FILES: Final[Files] = OsFiles()
 
 
 def sync_whole(descriptor: int) -> None:
-    """Return once a file or folder is on disk, with all that the file system notes about it."""
+    """Make a file or directory durable, including all its metadata."""
     if FULL_SYNC is not None:
         try:
             fcntl.fcntl(descriptor, FULL_SYNC)
@@ -253,7 +259,7 @@ def sync_whole(descriptor: int) -> None:
 
 
 def sync_data(descriptor: int) -> None:
-    """Return once a file's bytes and size are on disk."""
+    """Make a file's contents and size durable."""
     if FULL_SYNC is None and hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
     else:
@@ -262,8 +268,8 @@ def sync_data(descriptor: int) -> None:
 
 @contextlib.contextmanager
 def whole_file(path: Path) -> Iterator[BinaryIO]:
-    """Write a private file, which gets its name only once it is complete and on disk. Raises FileExistsError."""
-    if os.path.lexists(path):  # only saves the work: the link decides
+    """Write a private file that appears at `path` only once it is complete and durable. Raises FileExistsError."""
+    if os.path.lexists(path):  # fail early; the hard link below is the real check
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
     partial = path.with_name(f".{token_hex(8)}.partial")
     try:
@@ -278,9 +284,9 @@ def whole_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def matching(files: Files, folder: Path, pattern: str) -> list[Path]:
-    """The entries of a folder whose names match a shell's pattern; none if the folder is missing.
+    """Return the entries of a directory that match a glob pattern, or none if the directory is missing.
 
-    Raises OSError where `Path.glob` would find nothing, as when the process has no descriptor left.
+    Unlike `Path.glob`, this raises OSError on other failures, such as running out of file descriptors.
     """
     try:
         return [path for path in files.entries(folder) if fnmatchcase(path.name, pattern)]
@@ -289,7 +295,7 @@ def matching(files: Files, folder: Path, pattern: str) -> list[Path]:
 
 
 def make_durable_folder(files: Files, path: Path) -> None:
-    """Make a folder and those above it, as far as they are missing, durably."""
+    """Create a directory and any missing parents, durably."""
     missing = list(takewhile(lambda folder: not files.exists(folder), (path, *path.parents)))
     files.make_folder(path)
     for folder in missing:
@@ -297,7 +303,7 @@ def make_durable_folder(files: Files, path: Path) -> None:
 
 
 def write_whole(files: Files, path: Path, data: bytes) -> None:
-    """Make `path` hold exactly `data`, durably: a crash leaves the old content or the new."""
+    """Atomically and durably replace the contents of `path`. A crash leaves either the old or the new contents."""
     draft = path.with_name(path.name + ".draft")
     with contextlib.suppress(FileNotFoundError):
         files.remove(draft)
@@ -312,22 +318,22 @@ def write_whole(files: Files, path: Path, data: bytes) -> None:
 
 
 def no_space() -> NoSpaceError:
-    """The error of a write that finds no room."""
+    """Return the error for a write to a full disk."""
     return NoSpaceError("could not write data: No space left on device")
 
 
 def repeatable(error: StorageError) -> StorageError:
-    """The error of a call that may be made again: if the disk is full, its caller can wait for room."""
+    """Convert a disk-full error from a retryable call into NoSpaceError, so that the caller can wait for space."""
     return NoSpaceError(error.message) if error.sqlstate == NoSpaceError.default_sqlstate else error
 
 
 def is_full(error: OSError) -> bool:
-    """Whether a file operation failed because there is no room."""
+    """Whether a file operation failed because the disk or quota is full."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 async def off_loop[T](blocking: Blocking, call: Callable[[], T], doing: str) -> T:
-    """The result of a call that uses the disk, made on a thread. Raises: its `failure`."""
+    """Run a blocking disk operation on a thread, and return its result. An OSError is converted by `failure`."""
     try:
         return await blocking.run(call)
     except OSError as error:
@@ -335,7 +341,7 @@ async def off_loop[T](blocking: Blocking, call: Callable[[], T], doing: str) -> 
 
 
 def failure(error: OSError, doing: str) -> StorageError:
-    """The error that a client gets when a file operation fails."""
+    """Convert a failed file operation into the error that a client receives."""
     if is_full(error):
         return StorageError(f"could not {doing}: {error.strerror}", "53100")
     return StorageError(f"could not {doing}: {error.strerror or error}", "58030")

@@ -1,4 +1,4 @@
-"""Writes the flat TOML of a data directory. The standard library only reads it. PURE."""
+"""Writes the flat TOML files of a data directory, since the standard library can only read TOML. PURE."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ Value = str | int | Sequence[int] | Sequence[str]
 
 
 def as_toml(values: Mapping[str, Value]) -> bytes:
-    """A line for each value."""
+    """Serialize the values, one per line."""
     return "".join(f"{name} = {_toml_value(value)}\n" for name, value in values.items()).encode()
 
 

@@ -1,10 +1,12 @@
-"""Remembers spans where scans found nothing but deleted rows, so that the next scans jump over them.
+"""Caches *gaps*, the spans in which scans found only deleted rows, so that later scans can skip them.
 
-Deleted rows stay for readers at older timestamps, and RocksDB steps over their keys until it compacts them. The next
-job of a queue lies behind all that were finished of late. A scan that passed many of them leaves its gap here.
+Deleted rows are retained for readers at older timestamps, and RocksDB must step over their keys until it compacts them.
+In a queue table, for example, the next job comes after all recently finished ones. A scan that has passed many deleted
+rows records the gap here.
 
-Invariant: nobody who reads at or after a gap's timestamp sees a row in it. Whoever notes one has seen all versions
-there so far; every later row divides it. No two gaps overlap.
+Invariant: no reader at or after a gap's timestamp sees a row in it. A scan may record a gap only if it has seen all
+versions there so far, and every later row splits the gap. No two gaps overlap.
+
 PURE.
 """
 
@@ -18,13 +20,13 @@ from shardforge import limits
 from shardforge.storage.hot_rows import HotRows
 
 GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
-"""At this number, gaps that touch are joined, and only half as many are kept: those that were used last."""
+"""At this many gaps, adjacent ones are merged, and the least recently used are evicted down to half this number."""
 YOUNG_NOTES: Final = 4
-"""The last gaps are not joined to their neighbours: readers whose snapshot is a moment old could then use neither."""
+"""The newest gaps are not merged with their neighbours, or readers with a slightly older snapshot could use neither."""
 
 
 class Gap:
-    """The keys of [start, end) without a row, as of a timestamp. `noted` and `used` count notes."""
+    """A span [start, end) that has no row as of a timestamp. `noted` and `used` are values of the `note` counter."""
 
     def __init__(self, start: bytes, end: bytes, timestamp: int, noted: int, used: int) -> None:
         self.start = start
@@ -42,12 +44,12 @@ class Gaps:
         self._starts: list[bytes] = []
         self._notes = 0
         self.is_paused = False
-        """Whether a thread is writing the engine. No gap is noted meanwhile."""
+        """Whether a thread is writing to the engine. No gap is recorded meanwhile."""
         self.hot_rows = HotRows()
-        """What else scans remember of this shard."""
+        """The other cache that scans keep for this shard."""
 
     def after(self, start: bytes, timestamp: int) -> bytes:
-        """Where a scan at `timestamp` that would begin at `start` may begin."""
+        """Return the key at which a forward scan at `timestamp` can start, after skipping any gaps at `start`."""
         gaps = self._gaps
         at = bisect_right(self._starts, start) - 1 if gaps else -1
         while 0 <= at < len(gaps) and gaps[at].start <= start < gaps[at].end and gaps[at].timestamp <= timestamp:
@@ -57,7 +59,7 @@ class Gaps:
         return start
 
     def before(self, end: bytes, timestamp: int) -> bytes:
-        """The same for a scan that goes backwards from `end`."""
+        """Like `after`, for a reverse scan from `end`."""
         gaps = self._gaps
         at = bisect_left(self._starts, end) - 1 if gaps else -1
         while at >= 0 and end <= gaps[at].end and gaps[at].timestamp <= timestamp:
@@ -67,7 +69,7 @@ class Gaps:
         return end
 
     def _join(self, at: int) -> bool:
-        """Make one gap of this one and the next, if they touch and neither is young."""
+        """Merge the gap at index `at` with the next one, if they are adjacent and neither is among the newest."""
         if at < 0 or at + 1 >= len(self._gaps):
             return False
         first, second = self._gaps[at], self._gaps[at + 1]
@@ -78,7 +80,7 @@ class Gaps:
         return True
 
     def note(self, start: bytes, end: bytes, timestamp: int) -> None:
-        """Remember a span in which every key's newest version is a tombstone at or before `timestamp`."""
+        """Record a span in which every key's newest version is a tombstone at or before `timestamp`."""
         gaps = self._gaps
         first, behind = bisect_left(self._starts, start), bisect_left(self._starts, end)
         if first:
@@ -94,14 +96,14 @@ class Gaps:
         self._gaps[first:behind] = gaps
         self._starts[first:behind] = [gap.start for gap in gaps]
         if len(self._gaps) >= GAPS_MAX:
-            for at in range(len(self._gaps) - 2, -1, -1):  # or one long scan would push out its own first gaps
+            for at in range(len(self._gaps) - 2, -1, -1):  # or a long scan would evict its own first gaps
                 self._join(at)
             by_use = sorted([(gap.used, place) for place, gap in enumerate(self._gaps)])
             self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[-GAPS_MAX // 2 :]])]
             self._starts = [gap.start for gap in self._gaps]
 
     def wrote(self, writes: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """These keys have got versions. A value of None is a tombstone."""
+        """Split the gaps around keys that have new rows. A value of None is a tombstone, which splits nothing."""
         if not self._gaps:
             return
         for key, value in writes:
@@ -109,10 +111,10 @@ class Gaps:
             if at >= 0 and key < self._gaps[at].end:
                 gap = self._gaps[at]
                 parts = [(gap.start, key), (key + b"\x00", gap.end)]
-                # Older than the whole, so that rows which come one behind the other push out no gap that is in use.
+                # Age the parts, so that a sequence of adjacent inserts does not evict a gap that is in use.
                 left = [Gap(start, end, gap.timestamp, gap.noted, gap.used - 1) for start, end in parts if start < end]
                 self._replace(at, at + 1, left)
 
     def clear(self) -> None:
-        """The engine was replaced, or has keys of another shard now."""
+        """Drop all gaps, because the engine was replaced or has received another shard's keys."""
         self._gaps, self._starts = [], []

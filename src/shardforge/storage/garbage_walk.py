@@ -1,6 +1,6 @@
-"""Finds the garbage of single keys that come in ascending order, on one iterator. PURE.
+"""Finds the garbage versions of individual keys in ascending order, using a single iterator. PURE.
 
-Invariant: a tombstone is never named without all the versions that it hides.
+Invariant: a tombstone is never returned without all the versions that it hides.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _VERSIONS_END: Final = b"w"
 
 @final
 class GarbageWalk:
-    """A look at the engine's present state. It reads no values, and nobody may write before it is closed."""
+    """Searches the engine's current state, without reading values. Nothing may be written until it is closed."""
 
     def __init__(self, engine: Engine, horizon: int) -> None:
         self._engine = engine
@@ -23,15 +23,15 @@ class GarbageWalk:
         self._seen = mvcc.newest_suffix(horizon)
         self._walk = engine.walk(_VERSIONS_END)
         self._here: bytes | None = None
-        """The first pair behind the last key's versions, if that is known."""
+        """The first engine key after the previous key's versions, if known."""
 
     def garbage_of(self, key: bytes) -> list[bytes]:
-        """Return the engine's keys that `mvcc.garbage` finds of a key, which lies behind all earlier ones."""
+        """Return the engine keys that `mvcc.garbage` would find for `key`, which must follow all earlier keys."""
         engine = self._engine
-        if engine.has_large_values:  # a walk may have no bound then, and would step over all removed keys behind it
+        if engine.has_large_values:  # an iterator may then be unbounded, and step over all following tombstones
             return mvcc.garbage(Outline(engine), key, key + b"\x00", self._horizon).keys
         start, end = b"v" + key + self._seen, b"v" + key + mvcc.AFTER_OLDEST
-        # A walk with a bound never gives up, so it would step over all removed keys behind this one too.
+        # A bounded iterator never gives up, so it would also step over all tombstones after this key.
         found = self._versions(self._walk, start, end) if self._walk.bound is None else None
         if found is None:
             thorough = engine.walk(end, thorough=True)
@@ -44,7 +44,7 @@ class GarbageWalk:
         return found[1:] if found and mvcc.is_row(found[0]) else found
 
     def _versions(self, walk: Walk, start: bytes, end: bytes) -> list[bytes] | None:
-        """Return the keys of a span, or None if the walk gives up. A key that follows the last one needs no seek."""
+        """Return the keys in a span, or None if the iterator gives up. A key adjacent to the last one needs no seek."""
         here = self._here
         if here is None or here < start:
             walk.seek(start, end, False)
@@ -58,5 +58,5 @@ class GarbageWalk:
         return None if here is None and walk.gave_up() else found
 
     def close(self) -> None:
-        """Give the iterator back."""
+        """Release the iterator."""
         self._walk.close()

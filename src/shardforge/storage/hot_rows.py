@@ -1,8 +1,11 @@
-"""Remembers where backward scans have met rows with many versions, so that the next ones need no step backwards.
+"""Caches where reverse scans have found rows with many versions, so that later scans can seek instead of stepping.
 
-Such a step enters a row at its oldest version. After a sweep, thousands of removed keys lie there until a compaction.
+A backward step enters a row at its oldest version. After garbage collection, thousands of engine tombstones can remain
+there until a compaction.
 
-Invariant: a note is only a guess, which a scan checks before it uses it. So no write has to correct one.
+Invariant: an entry is only a hint, which a scan verifies before using it. Writes therefore never need to invalidate
+one.
+
 PURE.
 """
 
@@ -14,25 +17,25 @@ from shardforge import limits
 
 ROWS_MAX: Final = limits.declare(__name__, "ROWS_MAX", 1024, small=4)
 USES_MAX: Final = limits.declare(__name__, "USES_MAX", 500, small=3)
-"""A note then ends, because steps are quicker for a row that has cooled down."""
+"""An entry expires after this many uses, because stepping is faster once a row is no longer hot."""
 _KEY_BYTES_MAX: Final = 256
 
 
 class HotRows:
-    """The hot rows of one shard, each by the place from which a scan came to it."""
+    """The hot rows of one shard, keyed by the position from which a scan reached them."""
 
     def __init__(self) -> None:
         self._notes: dict[bytes, tuple[bytes, int]] = {}
 
     def note(self, key: bytes, end: bytes) -> None:
-        """Remember that the last key before `end` has many versions."""
+        """Record that the last key before `end` has many versions."""
         if len(self._notes) >= ROWS_MAX:
             self._notes = {}
         if max(len(key), len(end)) <= _KEY_BYTES_MAX:
             self._notes[end] = key, USES_MAX
 
     def before(self, end: bytes) -> bytes | None:
-        """The hot row that was the last key before `end`."""
+        """Return the hot row that was the last key before `end`, if one is recorded."""
         found = self._notes.get(end) if self._notes else None
         if found is None:
             return None
@@ -44,5 +47,5 @@ class HotRows:
         return key
 
     def forget(self, end: bytes) -> None:
-        """The note was of no use."""
+        """Drop an entry that turned out to be useless."""
         self._notes.pop(end, None)

@@ -1,7 +1,7 @@
-"""The token of a request to join, kept until the data directory has its identity.
+"""Persists the token of a request to join a cluster, until the data directory has its identity.
 
-A cluster gives an id once, and again only for the same token. So a node with a configured id could never join if it
-lost its token in a crash, or by a full disk, just after its admission.
+A cluster assigns each node id once, and repeats the assignment only for the same token. Without this file, a node with
+a configured id could never join if a crash or a full disk lost its token just after it was admitted.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _FILE: Final = "cluster/join.token"
 
 
 def kept_token(files: Files, path: Path, new: str, address: str) -> str:
-    """The token that an earlier start at this address has made, or else the new one. Raises StorageError."""
+    """Return the token stored by an earlier start at this address, or store and return `new`. Raises StorageError."""
     try:
         check_free(files, path)
         with suppress(FileNotFoundError):
             token, _, kept_address = files.read(path / _FILE).decode(errors="replace").partition(" ")
-            if kept_address == address:  # a copy of the directory elsewhere is another node
+            if kept_address == address:  # a copy of the directory at another address is a different node
                 return token
         for folder in (path, (path / _FILE).parent):
             make_durable_folder(files, folder)
@@ -34,5 +34,5 @@ def kept_token(files: Files, path: Path, new: str, address: str) -> str:
 
 def forget_token(files: Files, path: Path) -> None:
     """Remove the token, if there is one."""
-    with suppress(OSError):  # a directory with an identity never asks for it
+    with suppress(OSError):  # a directory with an identity never reads it
         files.remove(path / _FILE)

@@ -1,22 +1,23 @@
-"""The data directory: its tree, identity files, lock and format version.
+"""Manages the data directory: its layout, identity files, lock and format version.
 
     <data_directory>/
       cluster/cluster.toml  node.toml      identity and membership; written by rename, never in place
-              key.toml                     the secret by which nodes prove that they are members
-              claims.toml                  which process is which node; see `cluster.claims`
+              key.toml                     the secret with which nodes prove that they are members
+              claims.toml                  which process owns which node id; see `cluster.claims`
               lock                         held while a server uses the directory
       shards/shard_001/data/               the engine's files; see `engine_folders`
                       /wal/                the shard's Raft log
-                      /metadata.toml       id, span, epoch, replicas, which data folder counts, format version
+                      /metadata.toml       id, span, epoch, replicas, active engine directory, format version
       logs/
-      damaged/                             what is left of damaged replicas; see `aside`
-      former/                              an old copy of the directory that was given up
-      reserve                              room for deletes on a full disk; see `space`
+      damaged/                             preserved files of corrupt replicas; see `aside`
+      former/                              retired earlier contents of the directory
+      reserve                              space reserved for deletes on a full disk; see `space`
 
-Each .toml ends with a checksum of what is before it, and has a copy beside it (`.copy`) that takes its place when it is
-damaged. A folder gets its final name only when its content is durable, so what has a name is whole; what ends in
-`.draft` or `.removed` is left over from a crash and is removed at the next start.
-Invariant: at most one process uses a directory, and never one of a newer format than it knows.
+Each .toml file ends with a checksum, and has a backup copy (`.copy`) that replaces it if it is corrupt. A directory
+gets its final name only once its contents are durable, so a directory with its final name is complete. Names that end
+in `.draft` or `.removed` are left over from a crash, and are removed at the next start.
+
+Invariant: at most one process uses a directory, and never one whose format is newer than the process supports.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ from shardforge.storage.wal.log import RaftLog
 from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 
 FORMAT_VERSION: Final = int(NEWEST)
-"""The newest that is known. From format 4 on, a directory's format follows the cluster's version, in node.toml."""
+"""The newest supported format. Since format 4, a directory's format follows the cluster version in node.toml."""
 _SHARD_FORMAT: Final = 3
-"""A shard gets it when it is opened. In format 3, logs hold reclaims and rosters.
-From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began."""
+"""A shard is upgraded to this format when it is opened. In format 3, logs contain lock reclaims and rosters.
+Since format 2, metadata.toml names the engine's directory, and logs record where each write started."""
 CLUSTER_FILE: Final = "cluster/cluster.toml"
 _KEY_FILE: Final = "cluster/key.toml"
 LOCK_FILE: Final = "cluster/lock"
@@ -55,7 +56,7 @@ _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
 _CHECKSUM: Final = b"checksum = "
 _parse: Final = lru_cache(maxsize=64)(tomllib.loads)
-"""The same few files are read again and again. Nobody changes a result."""
+"""Cached, because the same few files are read repeatedly. Callers must not modify the result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +67,7 @@ class ClusterIdentity:
     name: str
     members: tuple[int, ...]
     addresses: tuple[str, ...] = ()
-    """Where the members were reached, in their order."""
+    """The members' last known addresses, in the order of `members`."""
     observers: tuple[int, ...] = ()
     """The members that never vote."""
 
@@ -79,12 +80,12 @@ class NodeIdentity:
     cluster_id: str
     cluster_name: str
     founder: bool = True
-    """Whether the node made the cluster's first shards and has them; one that joined was given its own."""
+    """Whether the node created the cluster's initial shards and still has them. A joining node is assigned shards."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardMetadata:
-    """The content of a shard's metadata.toml."""
+    """The contents of a shard's metadata.toml."""
 
     id: int
     start: bytes
@@ -92,9 +93,9 @@ class ShardMetadata:
     epoch: int
     replicas: tuple[int, ...]
     data: str = DATA
-    """The engine's folder: another than `data` only while that is being replaced."""
+    """The engine's directory. It differs from `data` only while that is being replaced."""
     installing: bool = False
-    """Whether the engine is a snapshot's, and the log may not begin behind it yet."""
+    """Whether the engine comes from a snapshot, and the log may not have been reset to follow it yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,32 +106,32 @@ class ShardFolder:
 
     @property
     def wal(self) -> Path:
-        """The Raft log's folder."""
+        """The Raft log's directory."""
         return self.path / "wal"
 
     @property
     def metadata(self) -> Path:
-        """The file for people and start-up checks."""
+        """The metadata file, for operators and start-up checks."""
         return self.path / "metadata.toml"
 
 
 class DataDirectory:
-    """A data directory in use by this process, until `close`. Made by `open`."""
+    """A data directory that this process has locked, from `open` until `close`."""
 
     def __init__(self, path: Path, lock: int, files: Files) -> None:
         self.path = path
         self.repaired: list[str] = []
-        """Damage that cost nothing, because the same was written in a second place: what it was, oldest first."""
+        """Messages about corruption that was repaired from a redundant copy without data loss, oldest first."""
         self._lock = lock
         self.files = files
         self._writing = RLock()
-        """Held while a file and its copy change."""
+        """Held while a file and its copy are being written."""
         self._known: dict[Path, bytes] = {}
-        """The content of each file when it was last read or written, in case the file and its copy are damaged."""
+        """The last known contents of each file, for repair if both the file and its copy are corrupt."""
 
     @classmethod
     def known(cls, path: Path, files: Files = OS_FILES) -> NodeIdentity | None:
-        """The identity of the directory's node; None when it has none yet."""
+        """Return the identity of the directory's node, or None if it has none yet."""
         return cls(path, -1, files).node if files.exists(path / CLUSTER_FILE) else None
 
     @classmethod
@@ -145,14 +146,11 @@ class DataDirectory:
         founded: tuple[str, ClusterVersion] = ("", NEWEST),
         files: Files = OS_FILES,
     ) -> DataDirectory:
-        """Lock the directory and check that it is this node's; an empty or absent one becomes it.
+        """Lock the directory and verify that it belongs to this node. An empty or missing one is initialized.
 
-        `joined`: the id of the cluster that has given a new node its id.
-        `founded`: otherwise, the id and the version of the new cluster; without an id it gets a random one.
-        `key`: the cluster key that a new node has been given.
-
-        Raises: StorageError in one line: in use, of a newer format, of another node or cluster, or
-        full of something else.
+        For a new node, `joined` is the id of the cluster that admitted it, and `key` is the cluster key. If it did not
+        join, `founded` has the new cluster's id (random if empty) and version. Raises a one-line StorageError if the
+        directory is in use, has a newer format, belongs to another node or cluster, or contains unrelated files.
         """
         try:
             if not files.exists(path / CLUSTER_FILE):
@@ -169,7 +167,7 @@ class DataDirectory:
                 cluster_id, version = (joined, OLDEST) if joined else (founded[0] or str(unpatched.uuid4()), founded[1])
                 directory.write_own_ids(node_id, cluster_id, VersionState.at(version), founder=not joined)
                 if key[0]:
-                    directory.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
+                    directory.write_key(*key)  # before cluster.toml: a member cannot connect without its key
                 directory.write_identity(ClusterIdentity(cluster_id, cluster_name, (node_id,)))
             directory._check_owner(node_id, cluster_name)
         except OSError as error:
@@ -182,9 +180,9 @@ class DataDirectory:
 
     @classmethod
     def take(cls, path: Path, files: Files = OS_FILES) -> DataDirectory:
-        """Lock a directory as it is, whoever's it is. Raises StorageError when it is in use, or none."""
+        """Lock an existing directory, whichever node owns it. Raises StorageError if it is in use or invalid."""
         if not files.exists(path / CLUSTER_FILE):
-            raise _refusal(path, "is not there" if not files.exists(path) else "is not one of a ShardForge node")
+            raise _refusal(path, "does not exist" if not files.exists(path) else "does not belong to a ShardForge node")
         try:
             directory = cls(path, _take_lock(files, path), files)
             directory._remove_leftovers()
@@ -205,18 +203,18 @@ class DataDirectory:
         if node["node_id"] != node_id:
             raise _refusal(self.path, f"belongs to node {node['node_id']}, not {node_id}")
         if node["cluster_id"] != identity.cluster_id:
-            raise _refusal(self.path, "has a node.toml of another cluster")
+            raise _refusal(self.path, "has a node.toml from another cluster")
 
-    # ---- places ----------------------------------------------------------------------------------
+    # ---- paths -----------------------------------------------------------------------------------
 
     @property
     def logs(self) -> Path:
-        """The folder of system.log, query.log, error.log and audit.log."""
+        """The directory of system.log, query.log, error.log and audit.log."""
         return self.path / "logs"
 
     @property
     def shards(self) -> Path:
-        """The folder of the shards' folders."""
+        """The directory that contains the shards' directories."""
         return self.path / "shards"
 
     @property
@@ -228,14 +226,14 @@ class DataDirectory:
         return self.path / "cluster" / "node.toml"
 
     def shard(self, shard_id: int) -> ShardFolder:
-        """The paths of a shard, existing or not."""
+        """Return the paths of a shard, whether or not it exists."""
         return ShardFolder(self.shards / f"shard_{shard_id:03d}")
 
     # ---- identity --------------------------------------------------------------------------------
 
     @property
     def identity(self) -> ClusterIdentity:
-        """The content of cluster.toml."""
+        """The contents of cluster.toml."""
         found = self._read(self._cluster_file)
         return ClusterIdentity(
             found["cluster_id"],
@@ -255,13 +253,13 @@ class DataDirectory:
 
     @property
     def own_ids(self) -> tuple[int, str]:
-        """The node's id and the cluster's, as node.toml has them."""
+        """The node id and cluster id from node.toml."""
         node = self._read(self._node_file)
         return node["node_id"], node["cluster_id"]
 
     @classmethod
     def key_in(cls, path: Path, files: Files = OS_FILES) -> tuple[str, bool, str, int]:
-        """The fields of the cluster key in a directory; the secret is "" where there is none. Raises StorageError."""
+        """Read the fields of a directory's cluster key. The secret is "" if there is no key. Raises StorageError."""
         found = cls(path, -1, files)._read_optional(path / _KEY_FILE)
         return found.get("secret", ""), bool(found.get("required")), found.get("other", ""), found.get("step", 0)
 
@@ -271,10 +269,10 @@ class DataDirectory:
 
     @property
     def version(self) -> VersionState:
-        """The cluster's version, as node.toml has it.
+        """The cluster version from node.toml.
 
-        An outdated directory gets the newest. Its node then refuses all nodes of older releases, which is necessary,
-        because these still rely on a version that this release cannot keep to.
+        An outdated directory reports the newest version, so its node rejects all nodes of older releases. This is
+        necessary because they still rely on a version that this release does not support.
         """
         if self.is_outdated:
             return VersionState.at(NEWEST)
@@ -284,39 +282,39 @@ class DataDirectory:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the cluster's version is older than any that this release can work in."""
+        """Whether the cluster version is older than the oldest that this release supports."""
         return bool(self._read(self._node_file).get("cluster_version", 0) < OLDEST)
 
     def write_version(self, version: VersionState) -> None:
-        """Note the cluster's version. Releases that lack the pinned one refuse the directory from here on."""
+        """Store the cluster version. Releases that do not support the pinned version then reject the directory."""
         with self._writing:
             self.write_own_ids(*self.own_ids, version, founder=self.node.founder)
 
     def write_own_ids(self, node_id: int, cluster_id: str, version: VersionState, *, founder: bool = False) -> None:
-        """Replace node.toml. Only a `founder` makes shards."""
+        """Replace node.toml. Only a `founder` creates the initial shards."""
         ids: dict[str, Value] = {"node_id": node_id, "cluster_id": cluster_id, "founder": int(founder)}
         state: dict[str, Value] = {"cluster_version": int(version.version), "pinned_at": version.pinned_at}
         self._write(self._node_file, ids | state, int(version.pinned))
 
     def found_no_more(self) -> None:
-        """Note that shards are the cluster's to give and to take: a start without any makes none."""
+        """Clear the founder flag. The cluster now assigns the shards, so a start without any does not create them."""
         with self._writing:
             if self._read(self._node_file).get("founder", 1):
                 self.write_own_ids(*self.own_ids, self.version)
 
     def found_new_cluster(self, version: ClusterVersion) -> None:
-        """Make the node the only one known of a cluster with another id, to which nobody else belongs."""
+        """Make this node the only member of a new cluster with a new id."""
         node, name, cluster_id = self.own_ids[0], self.identity.name, str(unpatched.uuid4())
         self.write_own_ids(node, cluster_id, VersionState.at(version))
         self.write_identity(ClusterIdentity(cluster_id, name, (node,)))
 
     def retire(self) -> Path:
-        """Move everything but the logs into a folder that nothing reads; which folder. The directory is then new."""
+        """Move all but the logs into `former/`, leaving an uninitialized directory. Return the destination."""
         kept = self.path / "former" / unpatched.uuid4().hex[:8]
         try:
             make_durable_folder(self.files, kept)
             entries = [one for one in self.files.entries(self.path) if one.name not in ("logs", "former", "lost+found")]
-            for entry in sorted(entries, key=lambda entry: entry.name == "cluster"):  # a crash leaves the identity
+            for entry in sorted(entries, key=lambda entry: entry.name == "cluster"):  # move the identity last
                 self.files.rename(entry, kept / entry.name)
             self.files.sync_folder(self.path)
         except OSError as error:
@@ -330,7 +328,7 @@ class DataDirectory:
         self._write(self._cluster_file, names | nodes | {"observers": identity.observers})
 
     def read_claims(self) -> dict[str, Any]:
-        """The content of claims.toml; empty where there is none. Raises DamageError."""
+        """Return the contents of claims.toml, or an empty dictionary if there is none. Raises DamageError."""
         return self._read_optional(self.path / "cluster" / "claims.toml")
 
     def write_claims(self, values: Mapping[str, Value]) -> None:
@@ -340,22 +338,22 @@ class DataDirectory:
     # ---- shards ----------------------------------------------------------------------------------
 
     def shard_ids(self) -> list[int]:
-        """The shards that are here, ascending."""
+        """Return the ids of the shards in this directory, in ascending order."""
         names = [folder.name for folder in matching(self.files, self.shards, "shard_*[0-9]")]
         return sorted(int(name.removeprefix("shard_")) for name in names)
 
     def create_shard(self, metadata: ShardMetadata) -> ShardFolder:
-        """Make an empty shard; after a crash it is there whole or not at all."""
+        """Create an empty shard, atomically with respect to crashes."""
         folder = self.shard(metadata.id)
         assert not self.files.exists(folder.path), "the shard is already here"
         draft, data = self.draft_shard(metadata)
         self.files.make_folder(data)
-        RaftLog.open(draft.wal, self.files).close()  # so a shard that has lost its files does not pass for a new one
+        RaftLog.open(draft.wal, self.files).close()  # so a shard that lost its files cannot be mistaken for a new one
         self.place_shard(metadata.id)
         return folder
 
     def draft_shard(self, metadata: ShardMetadata) -> tuple[ShardFolder, Path]:
-        """Begin a shard whose engine's folder, the second result, somebody else makes; `place_shard` ends it."""
+        """Start to create a shard. The caller creates the returned engine directory, and then calls `place_shard`."""
         draft = ShardFolder(self.shard(metadata.id).path.with_suffix(".draft"))
         self._remove_leftover(draft.path)
         for path in (draft.path, draft.wal):
@@ -364,7 +362,7 @@ class DataDirectory:
         return draft, draft.path / DATA
 
     def place_shard(self, shard_id: int) -> None:
-        """Give a drafted shard, durable by now, its name."""
+        """Rename a drafted shard, whose contents must be durable, to its final name."""
         path = self.shard(shard_id).path
         draft = path.with_suffix(".draft")
         self.files.sync_folder(draft)
@@ -372,7 +370,7 @@ class DataDirectory:
         self.files.sync_folder(self.shards)
 
     def remove_shard(self, shard_id: int) -> None:
-        """Remove a closed shard; after a crash it is here whole or gone. After a failure it may be called again."""
+        """Remove a closed shard, atomically with respect to crashes. This can be retried after a failure."""
         path = self.shard(shard_id).path
         removed = path.with_name(path.name + ".removed")
         if self.files.exists(path):
@@ -386,22 +384,19 @@ class DataDirectory:
             self.files.remove_folder(folder)
 
     def put_aside(self, shard_id: int, reason: str) -> Path:
-        """Take a damaged shard, whose engine and log are closed, out of use; where it is kept for people."""
+        """Move a corrupt shard, whose engine and log are closed, to `damaged/` for inspection. Return its new path."""
         return put_aside(self.files, self.shard(shard_id).path, self.path / FOLDER, reason)
 
     def keep_damaged(self, shard_id: int, folder: Path, reason: str) -> None:
-        """Keep the files of a shard's folder as they are for people; they may also go on being used."""
+        """Hard-link the files of a shard's directory into `damaged/` for inspection. They may remain in use."""
         link_aside(self.files, folder, self.path / FOLDER, f"shard_{shard_id:03d}.{folder.name}", reason)
 
     def forget_damaged(self) -> None:
-        """Delete what is kept of damaged shards."""
+        """Delete the preserved files of corrupt shards."""
         shrink(self.files, self.path / FOLDER, 0)
 
     def read_metadata(self, shard_id: int) -> ShardMetadata:
-        """Read the shard's metadata.toml.
-
-        Raises: DamageError if it cannot be read, or speaks of another shard.
-        """
+        """Read the shard's metadata.toml. Raises DamageError if it is unreadable or describes another shard."""
         path = self.shard(shard_id).metadata
         found = self._read(path)
         try:
@@ -415,33 +410,33 @@ class DataDirectory:
                 bool(found.get("installing", 0)),
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise DamageError(f'"{path}" is damaged: {error!r}') from error
+            raise DamageError(f'"{path}" is corrupt: {error!r}') from error
         if metadata.id != shard_id:
-            raise DamageError(f'"{path}" is damaged: it is of shard {metadata.id}')
+            raise DamageError(f'"{path}" is corrupt: it describes shard {metadata.id}')
         return metadata
 
     def check(self, shard_id: int) -> int:
-        """Read the directory's identity, a shard's metadata.toml and their copies; how many bytes these were.
+        """Verify the identity files, a shard's metadata.toml, and their copies. Return the number of bytes read.
 
-        A damaged file is rewritten from its twin. Raises DamageError when it is in both.
+        A corrupt file is rewritten from its counterpart. Raises DamageError if both are corrupt.
         """
         paths = (self._cluster_file, self._node_file, self.shard(shard_id).metadata)
         return sum(self._check(path) for path in paths)
 
     def write_metadata(self, metadata: ShardMetadata) -> None:
-        """Note what the shard is. Its engine's folder stays."""
+        """Update a shard's metadata, keeping its current engine directory."""
         known = self.read_metadata(metadata.id)
         self._write_metadata(self.shard(metadata.id), replace(metadata, data=known.data, installing=known.installing))
 
     def restore_metadata(self, metadata: ShardMetadata, why: str) -> None:
-        """Rewrite a metadata.toml that is damaged like its copy, from what other files say."""
+        """Rewrite a metadata.toml whose copy is corrupt too, with contents reconstructed from other files."""
         self._write_metadata(self.shard(metadata.id), metadata)
-        self.repaired.append(f"{why}. So was its copy. Both were made anew from the data files")
+        self.repaired.append(f"{why}. So was its copy. Both were rebuilt from the data files")
 
     def engine_folder(self, shard_id: int) -> tuple[Path, bool]:
-        """The shard's folder `data`, once it has the files that count, and whether the log may not begin behind it yet.
+        """Finish any interrupted switch of engine directories. Return the `data` directory and the `installing` flag.
 
-        From here on versions that know only earlier formats refuse the shard.
+        Afterwards, releases that support only earlier formats reject the shard.
         """
         path = self.shard(shard_id).path
         if begun := interrupted(self.files, path):
@@ -454,7 +449,7 @@ class DataDirectory:
         return path / DATA, metadata.installing
 
     def use_folder(self, path: Path, *, installing: bool = False) -> None:
-        """Make a folder, durable by now, its shard's engine's. This is the moment that decides, whatever crashes."""
+        """Make a durable directory its shard's engine directory. This is the commit point of the switch."""
         shard_id = int(path.parent.name.removeprefix("shard_"))
         known = self.read_metadata(shard_id)
         self._write_metadata(self.shard(shard_id), replace(known, data=path.name, installing=installing))
@@ -482,9 +477,9 @@ class DataDirectory:
                 found = self._parsed(copy)
             except DamageError:
                 return self._remembered(path, error)
-            if self._lock >= 0:  # else another process may be writing here
+            if self._lock >= 0:  # without the lock, another process may be writing here
                 self._keep(path, self.files.read(copy))
-                self.repaired.append(f"{error.message}. Its copy has taken its place")
+                self.repaired.append(f"{error.message}. It was restored from its copy")
             return found
 
     def _read_optional(self, path: Path) -> dict[str, Any]:
@@ -492,27 +487,27 @@ class DataDirectory:
         return self._read(path) if is_there else {}
 
     def _remembered(self, path: Path, error: DamageError) -> dict[str, Any]:
-        """Rewrite a file that is damaged like its copy, if this process has read it before. Raises `error`."""
+        """Rewrite a corrupt file and its corrupt copy from memory. Raise `error` if it was never read."""
         known = self._known.get(path)
         if known is None or not self.files.exists(path.parent):
             raise error from None
         self._keep(path, known)
         self._keep(path.with_name(path.name + _COPY), known)
-        self.repaired.append(f"{error.message}. So was its copy. Both were written anew")
+        self.repaired.append(f"{error.message}. So was its copy. Both were rewritten")
         return self._parsed(path)
 
     def _check(self, path: Path) -> int:
         copy = path.with_name(path.name + _COPY)
         with self._writing:
-            if "checksum" not in self._read(path):  # as the first version wrote it
+            if "checksum" not in self._read(path):  # written by the first release
                 self._keep_both(path, self.files.read(path))
             try:
                 self._parsed(copy)
             except DamageError as error:
-                was_there = self.files.exists(copy)  # a crash may come between the two
+                was_there = self.files.exists(copy)  # a crash between the two writes can leave it missing
                 self._keep(copy, self.files.read(path))
                 if was_there:
-                    self.repaired.append(f"{error.message}. It was written anew")
+                    self.repaired.append(f"{error.message}. It was rewritten")
             return self.files.status(path).size + self.files.status(copy).size
 
     def _parsed(self, path: Path) -> dict[str, Any]:
@@ -524,16 +519,16 @@ class DataDirectory:
         except OSError as error:
             raise unreadable(error, f'read "{path}"') or failure(error, f'read "{path}"') from error
         except ValueError as error:  # TOML and UTF-8 errors alike
-            raise DamageError(f'"{path}" is damaged: {error}') from error
+            raise DamageError(f'"{path}" is corrupt: {error}') from error
         if "checksum" in found:
             whole = found["checksum"] == crc32c(data[: data.rfind(_CHECKSUM)])
         else:
             whole = self._never_had_checksum(path, data)
         if not whole:
-            raise DamageError(f'"{path}" is damaged: wrong checksum')
+            raise DamageError(f'"{path}" is corrupt: wrong checksum')
         version = found.get("format_version")
         if not isinstance(version, int) or version < 1:
-            raise DamageError(f'"{path}" is damaged: it has no format version')
+            raise DamageError(f'"{path}" is corrupt: it has no format version')
         if self._lock >= 0:
             self._known[path] = data
         if version > FORMAT_VERSION:
@@ -546,7 +541,7 @@ class DataDirectory:
         return found
 
     def _never_had_checksum(self, path: Path, data: bytes) -> bool:
-        """Whether a file without one is as the first version wrote it: it has no copy, or one with the same bytes."""
+        """Whether a file without a checksum is from the first release, so that its copy is missing or identical."""
         if path.suffix == _COPY:
             return False
         try:
@@ -559,7 +554,7 @@ class DataDirectory:
             self._keep_both(path, as_toml({"format_version": version, **values}))
 
     def _keep_both(self, path: Path, content: bytes) -> None:
-        """Write a file and its copy, with a checksum behind the content."""
+        """Write a file and its copy, with a checksum appended."""
         data = self._known[path] = content + _CHECKSUM + b"%d\n" % crc32c(content)
         self._keep(path, data)
         self._keep(path.with_name(path.name + _COPY), data)
@@ -571,7 +566,7 @@ class DataDirectory:
             raise repeatable(failure(error, f'write "{path}"')) from error
 
     def close(self) -> None:
-        """Let another process use the directory."""
+        """Release the lock, so that another process can use the directory."""
         if self._lock >= 0:
             self.files.close(self._lock)
             self._lock = -1
@@ -582,7 +577,7 @@ def _refusal(path: Path, what: str) -> StorageError:
 
 
 def check_free(files: Files, path: Path) -> None:
-    """A directory without identity may hold only what a first start left behind."""
+    """Verify that a directory without an identity contains only what an interrupted first start could leave."""
     if files.exists(path) and not files.status(path).is_folder:
         raise _refusal(path, "is not a directory")
     if {entry.name for entry in matching(files, path, "*")} - _OURS:

@@ -1,7 +1,7 @@
-"""cluster.toml or node.toml, made anew where the file and its copy are damaged: each tells most of the other.
+"""Rebuilds cluster.toml or node.toml when the file and its copy are corrupt. Each can mostly be derived from the other.
 
-Whether the node is alone is told by the metadata.toml of its shards. One of several nodes is better off with an empty
-directory: the others have its data, and give it another id.
+This is done only for a single-node cluster, which is detected from the shards' metadata.toml files. A node in a larger
+cluster should start with an empty directory instead: the other nodes have its data, and assign it a new id.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ _OF_SEVERAL: Final = (
 
 
 def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files = OS_FILES) -> str:
-    """Do so if one of the two is damaged; what was, "" for nothing. `node_id` as configured, or 0. Blocks.
+    """Rebuild whichever file is corrupt, and return a description, or "" if neither is. Blocks.
 
-    Raises: DamageError when it cannot be told what was in it, StorageError when another process has the directory.
+    `node_id` is the configured id, or 0.
+
+    Raises: DamageError if the contents cannot be reconstructed, and StorageError if another process holds the
+    directory.
     """
     if not files.exists(path / CLUSTER_FILE):
-        return ""  # a first start, or a directory that has lost its identity: `DataDirectory.open` tells them apart
+        return ""  # a first start or a lost identity, which `DataDirectory.open` distinguishes
     looking = DataDirectory(path, -1, files)
     cluster, cluster_damage = _read(lambda: looking.identity)
     own, own_damage = _read(lambda: looking.own_ids)
@@ -38,19 +41,19 @@ def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files
         return ""
     replicas = _replicas(looking)
     if len(replicas) > 1:
-        raise DamageError(damage.message, detail="Its copy is damaged too.", hint=_OF_SEVERAL)
+        raise DamageError(damage.message, detail="Its copy is corrupt too.", hint=_OF_SEVERAL)
     directory = DataDirectory.take(path, files)
     try:
         if own is not None:
             directory.write_identity(ClusterIdentity(own[1], cluster_name, (own[0],)))
         elif cluster is not None:
-            unknown = VersionState(OLDEST, NEWEST)  # safe both ways, until the meta shard tells the version
+            unknown = VersionState(OLDEST, NEWEST)  # safe either way, until the meta shard supplies the version
             directory.write_own_ids(node_id or next(iter(replicas), 1), cluster.cluster_id, unknown)
         else:
             raise DamageError(damage.message, detail="So are its copy and node.toml.", hint=_ALONE)
     finally:
         directory.close()
-    return f"{damage.message}. So was its copy. Both were made anew from other files"
+    return f"{damage.message}. So was its copy. Both were rebuilt from other files"
 
 
 def _read[T](read: Callable[[], T]) -> tuple[T | None, DamageError | None]:
@@ -61,7 +64,7 @@ def _read[T](read: Callable[[], T]) -> tuple[T | None, DamageError | None]:
 
 
 def _replicas(directory: DataDirectory) -> set[int]:
-    """The nodes that have replicas of the shards that are here."""
+    """Return the nodes that have replicas of this directory's shards."""
     found: set[int] = set()
     for shard in directory.shard_ids():
         metadata, _ = _read(partial(directory.read_metadata, shard))

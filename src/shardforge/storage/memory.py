@@ -1,8 +1,8 @@
-"""An engine in a sorted map, which can lose everything that was not flushed.
+"""Implements `Engine` with an in-memory sorted map that can simulate the loss of unflushed writes.
 
-For the simulator, for tests, and for `storage.engine = "memory"`. A snapshot is an undo list: each write
-saves the value that it replaces in every open snapshot. A crash is `crash()`, which returns the engine
-that a restart would find. A checkpoint is one file of length-prefixed pairs.
+It is used by the simulator, by tests, and for `storage.engine = "memory"`. A snapshot is an undo list: each write saves
+the value that it replaces in every open snapshot. `crash()` simulates a crash, and returns the engine that a restart
+would find. A checkpoint is one file of length-prefixed pairs.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ _LENGTHS = struct.Struct("<II")
 
 
 class MemorySnapshot:
-    """The state of a memory engine at one moment."""
+    """A point-in-time view of an in-memory engine."""
 
     def __init__(self, engine: MemoryEngine) -> None:
         self._engine = engine
         self._pairs = engine.pairs
         self.undo: SortedDict = SortedDict()
-        """The values that later writes replaced: key -> old value, None if it was absent."""
+        """Maps each key written since the snapshot to its old value, or to None if it was absent."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
+        """Return the value stored under exactly `key`, or None."""
         self._engine.check_readable(key)
         with self._engine.lock:
             value: bytes | None = self.undo[key] if key in self.undo else self._pairs.get(key)
         return value
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span."""
+        """Return the first pair in the span."""
         return next(self.scan(start, end), None)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it."""
+        """Iterate over the span's pairs in forward or reverse key order."""
         size = 1
         while start < end:
             chunk, edge = self._chunk(start, end, reverse=reverse, size=size)
@@ -67,11 +67,11 @@ class MemorySnapshot:
 
     @property
     def is_current(self) -> bool:
-        """Whether nothing has been written since."""
+        """Whether nothing has been written since the snapshot was taken."""
         return not self.undo and self._pairs is self._engine.pairs
 
     def _chunk(self, start: bytes, end: bytes, *, reverse: bool, size: int) -> tuple[list[Pair], bytes | None]:
-        """About `size` pairs, and the last key looked at (None at the span's end)."""
+        """Return about `size` pairs, and the last key examined, which is None at the end of the span."""
         pairs, undo = self._pairs, self.undo
         with self._engine.lock:
             keys = list(islice(_between(pairs, start, end, reverse=reverse), size))
@@ -93,7 +93,7 @@ class MemorySnapshot:
 
 
 class MemoryWalk:
-    """See `Walk`. It never gives up."""
+    """Implements `Walk` over a snapshot. It never gives up."""
 
     def __init__(self, state: MemorySnapshot) -> None:
         self.bound: bytes | None = None
@@ -102,43 +102,43 @@ class MemoryWalk:
         self._pair: Pair | None = None
 
     def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
-        """Go to the first pair of a span, or in reverse to the last."""
+        """Seek to the span's first pair, or to its last if `reverse`."""
         self._pairs = self._state.scan(start, end, reverse=reverse)
         self.next()
 
     def key(self) -> bytes | None:
-        """The key of the pair that it stands on."""
+        """Return the key of the current pair."""
         return None if self._pair is None else self._pair[0]
 
     def value(self) -> bytes | None:
-        """The value of that pair."""
+        """Return the value of the current pair."""
         return None if self._pair is None else self._pair[1]
 
     def next(self) -> None:
-        """Take a step in the direction of the last seek."""
+        """Step in the direction of the last seek."""
         self._pair = next(self._pairs, None)
 
     def previous(self) -> None:
-        """The same step."""
+        """Same as `next`, since the seek determines the direction."""
         self.next()
 
     def gave_up(self) -> bool:
-        """Always False, because removed keys leave nothing in memory to step over."""
+        """Return False, because deleted keys leave no tombstones in memory."""
         return False
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
-        """Memory has no stubs, so this is a value that looks like one."""
+        """Return `stub` itself. This engine has no stubs, so it is a value that only resembles one."""
         return stub
 
     def end_read(self, steps: int) -> None:
-        """Do nothing: no step is slow here."""
+        """Do nothing, because no step is slow in memory."""
 
     def is_current(self) -> bool:
-        """Whether nothing has been written since the walk was made."""
+        """Whether nothing has been written since the iterator was opened."""
         return self._state.is_current
 
     def close(self) -> None:
-        """Give the walk's snapshot back."""
+        """Release the iterator's snapshot."""
         self._state.close()
 
 
@@ -148,7 +148,7 @@ def _between(pairs: SortedDict, start: bytes, end: bytes, *, reverse: bool) -> I
 
 
 class MemoryEngine:
-    """A sorted map that knows which of its batches are flushed."""
+    """An `Engine` in a sorted map, which tracks which of its batches have been flushed."""
 
     def __init__(self, pairs: dict[bytes, bytes] | None = None) -> None:
         self.pairs = SortedDict(pairs or {})
@@ -159,19 +159,19 @@ class MemoryEngine:
         self._closed = False
         self._batches = 0
         self._tallied: tuple[tuple[bytes, bytes, int], dict[bytes, int]] | None = None
-        """The last tally, with its span and the number of batches that were written before it."""
+        """The cached result of the last tally, keyed by its span and the number of batches written before it."""
         self.damage: DamageError | None = None
-        """The first damage that anybody met here."""
+        """The first corruption that any reader has detected."""
         self.is_showing = False
-        """Whether mirrors can follow the writes. Only the simulator has mirrors of memory."""
+        """Whether mirrors can follow the writes. Only the simulator has mirrors of in-memory engines."""
         self.spoiled: frozenset[bytes] = frozenset()
-        """Keys that cannot be read, as if the disk had lost their bytes. For tests and simulation."""
+        """Keys that are unreadable, to simulate disk corruption."""
         self.compacted_damage = False
-        """Whether a compaction has met spoiled keys, after which RocksDB takes no writes. For tests and simulation."""
+        """Simulates a compaction that has hit spoiled keys, after which RocksDB rejects all writes."""
 
     @property
     def closed(self) -> bool:
-        """Whether it is not to be used any more."""
+        """Whether the engine has been closed."""
         return self._closed
 
     def _check_open(self) -> None:
@@ -181,7 +181,7 @@ class MemoryEngine:
     def check_readable(self, *keys: bytes) -> None:
         """Raise DamageError if one of the keys is spoiled."""
         if self.spoiled and not self.spoiled.isdisjoint(keys):
-            self.damage = self.damage or DamageError("data is damaged: a key of a memory engine is spoiled")
+            self.damage = self.damage or DamageError("data is corrupt: a key of an in-memory engine is unreadable")
             raise self.damage
 
     def _check_writable(self) -> None:
@@ -190,21 +190,21 @@ class MemoryEngine:
             self.check_readable(*self.spoiled)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
+        """Return the value stored under exactly `key`, or None."""
         self._check_open()
         self.check_readable(key)
         value: bytes | None = self.pairs.get(key)
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values under `keys`, in their order."""
+        """Return the values stored under `keys`, in order."""
         self._check_open()
         self.check_readable(*keys)
         get = self.pairs.get
         return [get(key) for key in keys]
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span."""
+        """Return the first pair in the span."""
         self._check_open()
         with self.lock:
             for key in _between(self.pairs, start, end, reverse=False):
@@ -213,7 +213,7 @@ class MemoryEngine:
         return None
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it; the state at this call."""
+        """Iterate over the span's pairs in forward or reverse key order, as of the time of this call."""
         return self.snapshot().scan(start, end, reverse=reverse)
 
     first_stub = first
@@ -221,11 +221,11 @@ class MemoryEngine:
     scan_sparse = scan
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """The keys of the span, in order; the state at this call."""
+        """Iterate over the span's keys in order, as of the time of this call."""
         return (key for key, _ in self.scan(start, end))
 
     def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
-        """All keys of the spans, unless they are more than `count_max`, or one is spoiled."""
+        """Return all keys in the spans, or None if there are more than `count_max` or one is spoiled."""
         self._check_open()
         with self.lock:
             every = chain.from_iterable(_between(self.pairs, start, end, reverse=False) for start, end in spans)
@@ -233,13 +233,13 @@ class MemoryEngine:
         return keys if len(keys) <= count_max and self.spoiled.isdisjoint(keys) else None
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, `size` at a time."""
+        """Iterate over the span's pairs in key order, `size` at a time."""
         pairs = self.scan(start, end)
         while batch := list(islice(pairs, size)):
             yield batch
 
     def write(self, batch: Batch) -> None:
-        """Apply all of `batch`, in order, at once."""
+        """Apply `batch` in order and atomically."""
         self._check_writable()
         with self.lock:
             pairs, writes = self.pairs, pairs_of(batch)
@@ -254,7 +254,7 @@ class MemoryEngine:
 
     @property
     def has_large_values(self) -> bool:
-        """Reading copies none."""
+        """Always False, because reading a value does not copy it."""
         return False
 
     def write_in_steps(self, batch: Batch) -> Iterator[None]:
@@ -263,17 +263,17 @@ class MemoryEngine:
         return iter(())
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
-        """Writing a whole value copies nothing."""
+        """Do nothing, because writing a whole value does not copy it."""
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """None: this engine writes nothing ahead."""
+        """Return None, because this engine stores nothing in advance."""
         return None
 
     def end_ahead(self, key: bytes | None) -> None:
-        """Do nothing: this engine writes nothing ahead."""
+        """Do nothing, because this engine stores nothing in advance."""
 
     def delete_span(self, start: bytes, end: bytes) -> None:
-        """Remove every key of the span."""
+        """Delete every key in the span."""
         with self.lock:
             self.write([(key, None) for key in _between(self.pairs, start, end, reverse=False)])
 
@@ -283,11 +283,11 @@ class MemoryEngine:
         return ""
 
     def end_showing(self) -> None:
-        """Let mirrors follow the writes no more."""
+        """Stop mirrors from following the writes."""
         self.is_showing = False
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
-        """Add the pairs of a sorted file. A crash keeps them, whatever it loses of earlier writes."""
+        """Add the pairs of a sorted file. They survive a crash, even if earlier writes do not."""
         pairs = read_pairs(b"".join(pieces))
         with self.lock:
             self.write(pairs)
@@ -295,16 +295,16 @@ class MemoryEngine:
             _apply(self._flushed, pairs)
 
     def link(self, keys: Sequence[bytes]) -> None:
-        """Add the pairs of the sorted file whose pieces are under these keys."""
+        """Add the pairs of the sorted file whose pieces are stored under these keys."""
         self.ingest([piece for piece in self.get_many(keys) if piece is not None])
 
     def write_rate(self) -> float:
-        """Memory never makes a writer wait."""
+        """Return infinity, because this engine never stalls writes."""
         self._check_writable()
         return math.inf
 
     def snapshot(self) -> MemorySnapshot:
-        """The state now."""
+        """Take a snapshot of the current state."""
         self._check_open()
         snapshot = MemorySnapshot(self)
         with self.lock:
@@ -312,7 +312,7 @@ class MemoryEngine:
         return snapshot
 
     def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
-        """Return a walk over a snapshot of the present state. Every walk is thorough here."""
+        """Open an iterator over a snapshot of the current state. Every iterator of this engine is thorough."""
         return MemoryWalk(self.snapshot())
 
     def forget(self, snapshot: MemorySnapshot) -> None:
@@ -321,7 +321,7 @@ class MemoryEngine:
             self._snapshots.discard(snapshot)
 
     def flush(self) -> None:
-        """Every batch written so far survives a crash."""
+        """Make every batch written so far survive a crash."""
         if self.compacted_damage:
             self._check_writable()
         with self.lock:
@@ -330,7 +330,7 @@ class MemoryEngine:
             self._unflushed.clear()
 
     def crash(self, kept: int = 0) -> MemoryEngine:
-        """The engine that a restart finds: the flushed state and the first `kept` unflushed batches."""
+        """Return the engine that a restart would find: the flushed state plus the first `kept` unflushed batches."""
         pairs = dict(self._flushed)
         for batch in self._unflushed[:kept]:
             _apply(pairs, batch)
@@ -340,13 +340,14 @@ class MemoryEngine:
 
     @property
     def unflushed_count(self) -> int:
-        """Batches that a crash may lose."""
+        """The number of batches that a crash may lose."""
         return len(self._unflushed)
 
     def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
-        """Write the present state to a new folder; `from_checkpoint` reads it.
+        """Write the current state to a new directory, for `from_checkpoint` to read.
 
-        With `accounts` it leaves out all other versions, so whoever relies on them fails in simulations too.
+        With `accounts`, all other versions are omitted, so that code that wrongly relies on them also fails in
+        simulations.
         """
         path.mkdir()
         with self.lock, (path / CHECKPOINT_NAME).open("wb") as file:
@@ -357,7 +358,7 @@ class MemoryEngine:
 
     @classmethod
     def from_checkpoint(cls, path: Path) -> MemoryEngine:
-        """An engine with the pairs that `checkpoint` wrote."""
+        """Return an engine with the pairs that `checkpoint` wrote."""
         data = (path / CHECKPOINT_NAME).read_bytes()
         pairs: dict[bytes, bytes] = {}
         at = 0
@@ -369,29 +370,29 @@ class MemoryEngine:
         return cls(pairs)
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Do nothing: removed keys hold no space."""
+        """Do nothing, because deleted keys take no space."""
 
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
-        """No bytes: removed keys hold no space."""
+        """Return zeros, because deleted keys take no space."""
         return [0] * len(spans)
 
     def data_files(self) -> list[DataFile]:
-        """No files."""
+        """Return an empty list, because this engine has no files."""
         return []
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
-        """No spans: memory has no files."""
+        """Return an empty list, because this engine has no files."""
         return []
 
     def removals(self) -> Removals:
-        """Nothing: removed keys hold no space."""
+        """Return no deletions, because deleted keys take no space."""
         return Removals([], 0, (b"", b""))
 
     def keep_files(self) -> None:
-        """Do nothing: memory has no files."""
+        """Do nothing, because this engine has no files."""
 
     def exchange(self, other: MemoryEngine) -> None:
-        """Go on with the pairs of another engine, which has this one's then."""
+        """Swap the contents with those of another engine."""
         with self.lock:
             self.pairs, other.pairs = other.pairs, self.pairs
             self._flushed, other._flushed = other._flushed, self._flushed
@@ -403,7 +404,7 @@ class MemoryEngine:
             self.is_showing = other.is_showing = False
 
     def checks(self) -> Iterator[Check]:
-        """A single check, which covers all pairs."""
+        """Return a single check that covers all pairs."""
 
         def check(_: int) -> tuple[int, bool]:
             return sum(len(key) + len(value) for key, value in self.scan(b"", b"\xff")), False
@@ -411,7 +412,10 @@ class MemoryEngine:
         yield check
 
     def approximate_size(self) -> int:
-        """Bytes of keys and values, estimated from a sample. The notes of changes would outweigh a small shard."""
+        """Estimate the size of keys and values from a sample.
+
+        Change notes are excluded, as they dominate small shards.
+        """
         with self.lock:
             pairs = self.pairs
             low, high = map(pairs.bisect_left, NOTES)
@@ -422,11 +426,11 @@ class MemoryEngine:
             return int(average * (len(pairs) - (high - low)))
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """None: memory has no files to weigh."""
+        """Return None, because this engine has no files."""
         return None
 
     def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
-        """The bytes of the versions of some accounts. Memory has no files that know them, so it adds them up."""
+        """Return the bytes that the versions of each account take, by scanning them."""
         asked, known = (start, end, self._batches), self._tallied
         if known is None or known[0] != asked:
             known = asked, {}
@@ -436,12 +440,12 @@ class MemoryEngine:
         return Tally([known[1].get(account, 0) for account in accounts], True)
 
     def share_before(self, key: bytes) -> float:
-        """The share of the keys that lie before `key`."""
+        """Return the fraction of the keys that precede `key`."""
         with self.lock:
             return float(self.pairs.bisect_left(key) / (len(self.pairs) or 1))
 
     def statistics(self) -> dict[str, int]:
-        """The engine's metrics."""
+        """Return the engine's metrics."""
         return {
             "keys": len(self.pairs),
             "snapshots": len(self._snapshots),
@@ -449,11 +453,11 @@ class MemoryEngine:
         }
 
     def figure(self, name: str) -> int:
-        """One of the metrics, or 0."""
+        """Return one of the metrics, or 0."""
         return self.statistics().get(name, 0)
 
     def close(self) -> None:
-        """Drop every pair that no restart needs."""
+        """Close the engine, and drop everything that `crash` does not need."""
         self._closed = True
         self.pairs = SortedDict()
 

@@ -1,30 +1,32 @@
-"""Versions of user keys inside one shard's engine, and what else a replica keeps beside them.
+"""Defines how multi-version rows, and a replica's other state, are stored as key-value pairs in a shard's engine.
 
-    v <user key> <suffix:8>       a version, newest first; the value is the row, empty for a tombstone
-    i <user key>                  an intent: what a prepared transaction will write
+    v <user key> <suffix:8>       a version, newest first; the value is the row, or empty for a tombstone
+    i <user key>                  an intent: the write of a prepared transaction
     c <anchor key> <txn id:8>     a commit or abort record
-    t <user key>                  when the key was deleted, though that version was collected: for backups
+    t <user key>                  a deletion record: the timestamp of a collected tombstone, kept for backups
     f <user key> <number:4>       a piece of a file of versions that is not linked yet; the key is the file's first
     p <term:8> <name> <number:4>  a fragment of a large value that is not written yet
-    q <txn id:8>                  a parcel: all intents of a small transaction
-    r <timestamp:8>               a receipt: the answers of lone changes; both halves of a split keep it
-    a                             the applied index (and whatever else the replica stores there)
-    k                             the timestamp from which on readers find all that they need
-    d                             the shard's span and epoch, once they are not those that it was made with
-    e <generation:8> <prefix>     user keys under the prefix may have garbage; "e" alone names the recent generation
-    l                             the ledger: missed reclaims, what was collected, the roster of processes
-    m                             the membership of the shard's group
-    n ...                         this replica's notes of changed keys (`change_notes`), and of its terms
+    q <txn id:8>                  a parcel: all intents of a small transaction, stored as one pair
+    r <timestamp:8>               a receipt: results of single-row autocommit changes; both halves of a split keep it
+    a                             the applied index, and any other state that the replica stores with it
+    k                             the GC threshold: the oldest timestamp at which reads are complete
+    d                             the shard's span and epoch, once they differ from those that it was created with
+    e <generation:8> <prefix>     user keys under the prefix may have garbage; "e" alone holds the recent generation
+    l                             the ledger: missed lock reclaims, progress of garbage collection, and the roster
+    m                             the membership of the shard's Raft group
+    n ...                         this replica's change notes (`change_notes`), and the history of its terms
 
-The suffix is the complement of `timestamp << 1 | is_tombstone`, so that a row's bytes need no flag of
-their own. Values of intents, records and the applied state are the caller's bytes. Readers are functions
-of an engine's (or snapshot's) bytes: they know nothing of locks, marks or who may see an intent.
+The suffix is the complement of `timestamp << 1 | is_tombstone`, so a row's value needs no flag of its own. The values
+of intents, records and the applied state are opaque to this module. The read functions depend only on the contents of
+an engine or snapshot. They do not consider locks, pending commits or the visibility of intents.
 
-Requires: no user key is a proper prefix of another (see `keys`), and none is empty. A span's start and
-end may be a key, a prefix, `prefix_end` of one, or key + b"\\0" (just after that key).
-A shard's boundary must not continue a key (`node.controller.boundaries`).
-Cost: the newest version is one seek, 4 us (memtable) to 6 us (SST) through RocksDB; a scan under 1 us a
-row. `NewestCache` makes the newest version of a hot key a dictionary look-up.
+Requires: no user key is empty or a proper prefix of another (see `keys`). A span's start and end may be a key, a
+prefix, the `prefix_end` of one, or key + b"\\0" (just after that key). A shard boundary must not be an extension of a
+key (`node.controller.boundaries`).
+
+Cost: reading the newest version is one seek, which takes 4 us (memtable) to 6 us (SST) in RocksDB. A scan takes under 1
+us per row. `NewestCache` reduces reading a hot key's newest version to a dictionary lookup.
+
 PURE.
 """
 
@@ -44,29 +46,29 @@ from shardforge.storage.rocksdb.large_values import is_stub
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
 DIRT: Final = (b"e", b"f")
-"""The engine's span that holds the dirty prefixes."""
+"""The engine span of the dirty prefixes, under which user keys may have garbage."""
 _KEPT_KEY: Final = b"k"
 LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 FRAGMENTS: Final = (b"p", b"q")
-"""The engine's span that holds all fragments of large values."""
+"""The engine span of all fragments of large values."""
 PARCELS: Final[tuple[bytes, bytes]] = (b"q", b"r")
-"""The engine's span that holds all parcels."""
+"""The engine span of all parcels."""
 NOTES: Final[tuple[bytes, bytes]] = (b"n", b"o")
-"""The engine's span that holds the notes of changed keys. Replicas differ there, so comparisons leave it out."""
+"""The engine span of the change notes. It differs between replicas, so comparisons exclude it."""
 _TOP: Final = (1 << 64) - 1
 AFTER_OLDEST: Final = b"\xff" * 9
-"""Behind a key, this sorts after all its versions."""
+"""Appended to a key, this sorts after all the key's versions."""
 _NEWEST: Final = bytes(8)
 
 PORTION_BYTES: Final = limits.declare(__name__, "PORTION_BYTES", 1 << 20, small=400)
-"""A scan yields after this many bytes. A row that is larger comes alone."""
+"""A scan yields after this many bytes. A larger row is returned on its own."""
 
 LOOKED_AT_ONCE: Final = limits.declare(__name__, "LOOKED_AT_ONCE", 256, small=4)
-"""Versions that a scan passes before others run."""
+"""Number of versions that a scan examines before it yields."""
 
 KINDS: Final = (b"v", b"i", b"c", b"t", b"f")
-"""The prefixes of the engine's keys that belong to user keys."""
+"""The prefixes of the engine keys that are derived from user keys."""
 
 _pack_u32 = struct.Struct(">I").pack
 _pack_u64: Final = struct.Struct(">Q").pack
@@ -74,7 +76,7 @@ _unpack_u64: Final = struct.Struct(">Q").unpack
 
 
 class Version(NamedTuple):
-    """One version of one key; `value` is None for a tombstone."""
+    """One version of one key. `value` is None for a tombstone."""
 
     key: bytes
     timestamp: int
@@ -82,14 +84,14 @@ class Version(NamedTuple):
 
 
 class Intent(NamedTuple):
-    """A prepared write, in its writer's own encoding."""
+    """A prepared write, in the encoding that its writer chose."""
 
     key: bytes
     data: bytes
 
 
 class Record(NamedTuple):
-    """A transaction's fate, in its writer's own encoding."""
+    """A transaction's outcome, in the encoding that its writer chose."""
 
     anchor: bytes
     txn_id: int
@@ -100,7 +102,7 @@ class Record(NamedTuple):
 
 
 def put_version(key: bytes, timestamp: int, value: bytes | None) -> Write:
-    """The write of one version; None makes it a tombstone."""
+    """Return the write for one version. A value of None makes it a tombstone."""
     assert 0 < timestamp < INFINITY, "a version's timestamp is allocated from the oracle"
     if value is None:
         return b"v" + key + _pack_u64(_TOP - (timestamp << 1 | 1)), b""
@@ -108,95 +110,95 @@ def put_version(key: bytes, timestamp: int, value: bytes | None) -> Write:
 
 
 def row_suffix(timestamp: int) -> bytes:
-    """The suffix of a version that is no tombstone. That of a tombstone is `newest_suffix`."""
+    """Return the suffix of a non-tombstone version. A tombstone's suffix is `newest_suffix`."""
     assert 0 < timestamp < INFINITY, "a version's timestamp is allocated from the oracle"
     return _pack_u64(_TOP - (timestamp << 1))
 
 
 def version_key(key: bytes, timestamp: int) -> bytes:
-    """The engine's key of a version that is no tombstone."""
+    """Return the engine key of a non-tombstone version."""
     return put_version(key, timestamp, b"")[0]
 
 
 def put_intent(key: bytes, data: bytes | None) -> Write:
-    """The write of a key's one intent; None removes it."""
+    """Return the write for a key's intent, of which there is at most one. None deletes it."""
     return b"i" + key, data
 
 
 def parcel_key(txn_id: int) -> bytes:
-    """The key of a transaction's parcel."""
+    """Return the key of a transaction's parcel."""
     return b"q" + _pack_u64(txn_id)
 
 
 def put_record(anchor: bytes, txn_id: int, data: bytes | None) -> Write:
-    """The write of a transaction's record; None removes it."""
+    """Return the write for a transaction's record. None deletes it."""
     return b"c" + anchor + _pack_u64(txn_id), data
 
 
 def receipt_key(timestamp: int) -> bytes:
-    """The key of a new receipt. No other shard has allocated the timestamp, so a merge overwrites no other receipt."""
+    """Return the key of a new receipt. Timestamps are unique across shards, so a merge overwrites no receipt."""
     return b"r" + _pack_u64(timestamp)
 
 
 def put_applied(data: bytes) -> Write:
-    """The write of the applied state; belongs in every batch."""
+    """Return the write for the applied state, which every batch must include."""
     return APPLIED_KEY, data
 
 
 def versions_of(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine's span that holds every version of the keys of [start, end)."""
+    """Return the engine span that holds every version of the keys in [start, end)."""
     return b"v" + start, b"v" + end
 
 
 def everything_of(start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-    """The engine's spans that hold all that there is of the keys of [start, end)."""
+    """Return the engine spans that hold all data of the keys in [start, end)."""
     return [(kind + start, kind + end) for kind in KINDS]
 
 
 def put_piece(first: bytes, number: int, data: bytes | None) -> Write:
-    """The write of a piece of a file whose first key is `first`; None removes it."""
+    """Return the write for one piece of the file whose first key is `first`. None deletes it."""
     return b"f" + first + _pack_u32(number), data
 
 
 def piece(reader: Reader, first: bytes, number: int) -> bytes | None:
-    """A piece of a file that is not linked yet."""
+    """Read one piece of a file that is not linked yet."""
     return reader.get(b"f" + first + _pack_u32(number))
 
 
 def has_piece(outline: Outline, first: bytes, number: int) -> bool:
-    """Whether a piece is there."""
+    """Whether a piece exists, without reading a large value."""
     key = b"f" + first + _pack_u32(number)
     return outline.first(key, key + b"\x00") is not None
 
 
 def pieces_of(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine's span that holds the pieces of files whose first key is in [start, end)."""
+    """Return the engine span that holds the pieces of the files whose first key is in [start, end)."""
     return b"f" + start, b"f" + end
 
 
 def fragment_key(term: int, name: bytes, number: int) -> bytes:
-    """Where a fragment of a large value is kept."""
+    """Return the key of a fragment of a large value."""
     return FRAGMENTS[0] + _pack_u64(term) + name + _pack_u32(number)
 
 
 def fragments_of_other_terms(term: int) -> list[tuple[bytes, bytes]]:
-    """The engine's spans that hold the fragments of all terms but one."""
+    """Return the engine spans that hold the fragments of all terms except `term`."""
     start, end = FRAGMENTS
     return [(start, start + _pack_u64(term)), (start + _pack_u64(term + 1), end)]
 
 
 def put_description(data: bytes) -> Write:
-    """The write of the shard's span and epoch."""
+    """Return the write for the shard's span and epoch."""
     return _DESCRIPTION_KEY, data
 
 
 def put_gc_threshold(timestamp: int) -> Write:
-    """The write of the timestamp below which readers may miss what was removed."""
+    """Return the write for the GC threshold, below which versions may have been collected."""
     return _KEPT_KEY, _pack_u64(timestamp)
 
 
 def put_membership(data: bytes) -> Write:
-    """The write of the group's membership."""
+    """Return the write for the Raft group's membership."""
     return _MEMBERSHIP_KEY, data
 
 
@@ -204,7 +206,7 @@ def put_membership(data: bytes) -> Write:
 
 
 def version_at(reader: Reader, key: bytes, timestamp: int) -> Version | None:
-    """The newest version at or before `timestamp`, a tombstone included."""
+    """Return the newest version at or before `timestamp`, even if it is a tombstone."""
     prefix = b"v" + key
     found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + AFTER_OLDEST)
     if found is None:
@@ -214,9 +216,9 @@ def version_at(reader: Reader, key: bytes, timestamp: int) -> Version | None:
 
 
 def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None, bytes | None] | None:
-    """A key's values before and after its version of exactly this timestamp, by one seek.
+    """Return a key's values before and after its version at exactly `timestamp`, using one seek.
 
-    None: there is no such version, a value is large, or many removed keys are in the way.
+    Return None if there is no such version, if a value is large, or if the iterator hits too many engine tombstones.
     """
     prefix = b"v" + key
     end = prefix + AFTER_OLDEST
@@ -238,7 +240,7 @@ def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None,
 
 
 def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
-    """The timestamp and the value of the newest version; 0 and None if the key never was, or is collected."""
+    """Return the newest version's timestamp and value, or (0, None) if the key never existed or was collected."""
     prefix = b"v" + key
     found = outline.first(prefix + _NEWEST, prefix + AFTER_OLDEST)
     if found is None:
@@ -248,41 +250,41 @@ def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
 
 
 def read(reader: Reader, key: bytes, timestamp: int) -> bytes | None:
-    """The value that a reader at `timestamp` sees; None if there is none."""
+    """Return the value that is visible at `timestamp`, or None if there is none."""
     prefix = b"v" + key
     found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + AFTER_OLDEST)
-    if found is None or not found[0][-1] & 1:  # complemented: an even byte is a tombstone's
+    if found is None or not found[0][-1] & 1:  # the suffix is complemented, so even means tombstone
         return None
     return found[1]
 
 
 def intent(reader: Reader, key: bytes) -> bytes | None:
-    """The intent on `key`, if there is one."""
+    """Return the intent on `key`, if there is one."""
     return reader.get(b"i" + key)
 
 
 def record(reader: Reader, anchor: bytes, txn_id: int) -> bytes | None:
-    """The record of a transaction, if there is one."""
+    """Return a transaction's record, if there is one."""
     return reader.get(b"c" + anchor + _pack_u64(txn_id))
 
 
 def as_record(engine_key: bytes, data: bytes) -> Record:
-    """A record from its pair in the engine."""
+    """Decode a record from its engine pair."""
     return Record(engine_key[1:-8], _unpack_u64(engine_key[-8:])[0], data)
 
 
 def applied(reader: Reader) -> bytes | None:
-    """The applied state last written."""
+    """Return the stored applied state."""
     return reader.get(APPLIED_KEY)
 
 
 def description(reader: Reader) -> bytes | None:
-    """The shard's span and epoch last written."""
+    """Return the shard's stored span and epoch."""
     return reader.get(_DESCRIPTION_KEY)
 
 
 def gc_threshold(reader: Reader) -> Timestamp:
-    """Readers below it may miss what was removed; 0: nothing was."""
+    """Return the timestamp below which versions may have been collected, or 0 if none were."""
     data = reader.get(_KEPT_KEY)
     return Timestamp(0) if data is None else as_gc_threshold(data)
 
@@ -293,14 +295,15 @@ def as_gc_threshold(data: bytes) -> Timestamp:
 
 
 def membership(reader: Reader) -> bytes | None:
-    """The membership last written."""
+    """Return the stored membership."""
     return reader.get(_MEMBERSHIP_KEY)
 
 
 def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version]:
-    """The newest version of those keys of one index that have any. The keys come in ascending order.
+    """Return the newest version of each key that has one. The keys must be ascending and belong to one index.
 
-    One seek answers for all keys before the one that it finds, so new keys behind all others cost one seek together.
+    One seek also rules out all keys before the one that it finds, so new keys at the end of an index share a single
+    seek.
     """
     found: dict[bytes, Version] = {}
     end, at = b"v" + run[-1] + AFTER_OLDEST, b""
@@ -321,19 +324,19 @@ def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version]:
 
 
 def _suffixed_pairs(reader: Reader, kind: bytes, start: bytes, end: bytes, *, reverse: bool) -> Iterator[Pair]:
-    """Engine pairs of the span's keys that carry a suffix; edges may hold a neighbour's pairs.
+    """Scan the suffixed engine pairs of the span's keys. The edges may include pairs of neighbouring keys.
 
-    A key that is a proper prefix of `start` or `end` lies on the other side of it once its suffix is
-    added. `end` = key + b"\\0" is such a case: the engine's span is widened. Callers compare keys.
+    A key that is a proper prefix of `start` or `end` sorts on the other side of that bound once its suffix is appended.
+    `end` = key + b"\\0" is such a case, so the engine span is widened. Callers must compare the keys themselves.
     """
     engine_end = kind + end[:-1] + AFTER_OLDEST if end.endswith(b"\x00") else kind + end
     return reader.scan(kind + start, engine_end, reverse=reverse)
 
 
 def scan(reader: Reader, start: bytes, end: bytes, timestamp: int) -> Iterator[tuple[bytes, int, bytes]]:
-    """(key, version timestamp, value) of each key that a reader at `timestamp` sees, in key order.
+    """Iterate in key order over the (key, version timestamp, value) of each row that is visible at `timestamp`.
 
-    It steps over every version, on any reader. Transactions read by `version_scan`.
+    This works on any reader, and steps over every version. Transactions use `version_scan` instead.
     """
     seen, done = newest_suffix(timestamp), b""
     for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
@@ -345,12 +348,12 @@ def scan(reader: Reader, start: bytes, end: bytes, timestamp: int) -> Iterator[t
 
 
 def newest_suffix(timestamp: int) -> bytes:
-    """The suffixes from this one on are those of versions at or before `timestamp`."""
+    """Return the smallest suffix of any version at or before `timestamp`."""
     return _pack_u64(_TOP - (timestamp << 1 | 1))
 
 
 def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
-    """The next of a scan's rows, fewer than `rows_max` where they are large, and whether there may be more."""
+    """Take up to `rows_max` rows from a scan, or fewer if they are large. Also return whether there may be more."""
     found: list[Pair] = []
     left = PORTION_BYTES
     for row in rows:
@@ -364,29 +367,26 @@ def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
 
 
 def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:
-    """Count the rows that a reader at `timestamp` sees among these versions. Also return the last key decided.
+    """Count the rows among these versions that are visible at `timestamp`. Also return the last key that was decided.
 
-    The keys are the engine's, in order; `last` is what the call for those before them gave.
+    `engine_keys` must be in order, and `last` is the key that the previous call returned.
     """
     seen, count = _pack_u64(_TOP - (timestamp << 1 | 1)), 0
     for engine_key in engine_keys:
         key, suffix = engine_key[:-8], engine_key[-8:]
         if key != last and suffix >= seen:
             last = key
-            count += suffix[-1] & 1  # complemented: an even byte is a tombstone's
+            count += suffix[-1] & 1  # the suffix is complemented, so even means tombstone
     return count, last
 
 
 def versions_in(reader: Reader, start: bytes, end: bytes, after: int, until: int) -> Iterator[Version]:
-    """Versions of the span with after < timestamp <= until, tombstones included (rule R3)."""
+    """Iterate over the span's versions with after < timestamp <= until, including tombstones (rule R3)."""
     return chain.from_iterable(version_portions(reader, start, end, after, until))
 
 
 def version_portions(reader: Reader, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[Version]]:
-    """The versions of a span in portions, each of which has taken a millisecond or two to find.
-
-    A portion may be empty.
-    """
+    """Like `versions_in`, but in batches that each take a millisecond or two to find. A batch may be empty."""
     pairs = _suffixed_pairs(reader, b"v", start, end, reverse=False)
     more = True
     while more:
@@ -400,38 +400,38 @@ def version_portions(reader: Reader, start: bytes, end: bytes, after: int, until
 
 
 def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Intent]:
-    """The intents on keys of the span, in key order, or against it."""
+    """Iterate over the intents in the span, in forward or reverse key order."""
     for engine_key, data in reader.scan(b"i" + start, b"i" + end, reverse=reverse):
         yield Intent(engine_key[1:], data)
 
 
 def receipts(reader: Reader) -> list[Pair]:
-    """All receipts, as pairs of the engine."""
+    """Return all receipts, as engine pairs."""
     return list(reader.scan(b"r", b"s"))
 
 
 def records(reader: Reader, start: bytes, end: bytes) -> Iterator[Record]:
-    """The records anchored at keys of the span."""
+    """Iterate over the records whose anchors are in the span."""
     for engine_key, data in _suffixed_pairs(reader, b"c", start, end, reverse=False):
         if start <= engine_key[1:-8] < end:
             yield as_record(engine_key, data)
 
 
-# ---- history: what backups are made of ------------------------------------------------------------
+# ---- history, for backups ------------------------------------------------------------------------
 
 
 def history_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine's span with every version of the keys of [start, end); at its edges may be some of neighbours."""
+    """Return the engine span of all versions of the keys in [start, end). Its edges may include neighbouring keys."""
     return b"v" + start, b"v" + (end[:-1] + AFTER_OLDEST if end.endswith(b"\x00") else end)
 
 
 def key_of(engine_key: bytes) -> bytes:
-    """The user key of a version's pair."""
+    """Return the user key of a version."""
     return engine_key[1:-8]
 
 
 def time_of(engine_key: bytes, value: bytes) -> int:
-    """The timestamp of a version, or of a remembered deletion."""
+    """Return the timestamp of a version or of a deletion record."""
     found: int = _unpack_u64(value)[0] if engine_key[:1] == b"t" else (_TOP - _unpack_u64(engine_key[-8:])[0]) >> 1
     return found
 
@@ -442,14 +442,15 @@ def seen_by(engine_key: bytes, timestamp: int) -> bool:
 
 
 def is_row(engine_key: bytes) -> bool:
-    """Whether a version is no tombstone."""
+    """Whether a version is a row rather than a tombstone."""
     return bool(engine_key[-1] & 1)
 
 
 def newest_pairs(pairs: Iterable[Pair], after: int, until: int, last: bytes = b"") -> list[Pair]:
-    """The pair of each key's newest version at or before `until`, if that is later than `after`.
+    """Return the pair of each key's newest version at or before `until`, if that version is later than `after`.
 
-    `last` is a key that was dealt with before. With `after` 0 tombstones are left out: who has nothing deletes nothing.
+    `last` is a key that an earlier call has already handled. If `after` is 0, tombstones are omitted, because a full
+    backup has nothing to delete.
     """
     newest, oldest = _pack_u64(_TOP - (until << 1 | 1)), _pack_u64(_TOP - (after << 1 | 1))
     found: list[Pair] = []
@@ -465,13 +466,13 @@ def newest_pairs(pairs: Iterable[Pair], after: int, until: int, last: bytes = b"
 
 
 def all_pairs(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
-    """The pairs of all versions with after < timestamp <= until."""
+    """Return the pairs of all versions with after < timestamp <= until."""
     newest, oldest = _pack_u64(_TOP - (until << 1 | 1)), _pack_u64(_TOP - (after << 1 | 1))
     return [pair for pair in pairs if newest <= pair[0][-8:] < oldest]
 
 
 def remembered_deletion(engine_key: bytes, since: int) -> Write | None:
-    """The write that remembers when a collected pair's key was deleted, if it is a tombstone later than `since`."""
+    """Return the write of a deletion record for a collected pair, if that is a tombstone later than `since`."""
     if engine_key[:1] != b"v" or engine_key[-1] & 1:
         return None
     timestamp = _TOP - _unpack_u64(engine_key[-8:])[0] >> 1
@@ -479,12 +480,12 @@ def remembered_deletion(engine_key: bytes, since: int) -> Write | None:
 
 
 def deletions_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine's span with the deletions that are remembered of the keys of [start, end)."""
+    """Return the engine span of the deletion records of the keys in [start, end)."""
     return b"t" + start, b"t" + end
 
 
 def deletions(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
-    """Remembered deletions with after < timestamp <= until, as the tombstones that they were."""
+    """Convert the deletion records with after < timestamp <= until back into tombstones."""
     return [
         put_version(key[1:], timestamp, None)  # type: ignore[misc]  # a tombstone's value is b""
         for key, value in pairs
@@ -493,7 +494,7 @@ def deletions(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
 
 
 def forgotten_deletions(pairs: Iterable[Pair], since: int) -> list[bytes]:
-    """The engine's keys of those that nobody asks for any more; `since` 0: all."""
+    """Return the engine keys of the deletion records at or before `since`, or of all of them if `since` is 0."""
     return [key for key, value in pairs if not since or _unpack_u64(value)[0] <= since]
 
 
@@ -501,14 +502,14 @@ def forgotten_deletions(pairs: Iterable[Pair], since: int) -> list[bytes]:
 
 
 class Garbage(NamedTuple):
-    """The engine's keys to remove, and where to go on (None at the end)."""
+    """The engine keys to delete, and the user key to resume from, which is None at the end."""
 
     keys: list[bytes]
     resume: bytes | None
     retained: int
-    """The horizon at which the rest can go that commits up to `until` have replaced or deleted; 0: there is none."""
+    """The horizon at which the other versions superseded up to `until` become garbage, or 0 if there are none."""
     looked: int
-    """The number of pairs that were looked at."""
+    """The number of pairs examined."""
 
 
 def garbage(
@@ -521,11 +522,11 @@ def garbage(
     until: int = 0,
     run_preemptible: bool = False,
 ) -> Garbage:
-    """Find versions that no reader at or after `horizon` sees, looking at up to `pairs_max` pairs.
+    """Find the versions that no reader at or after `horizon` can see, examining about `pairs_max` pairs at most.
 
-    Of each key's versions at or before the horizon only the newest stays, and not even that if it is
-    a tombstone. The caller removes the keys and goes on from `resume`. The last key is looked at whole.
-    `run_preemptible`: others may run meanwhile.
+    Of each key's versions at or before the horizon, only the newest is retained, unless it is a tombstone. The caller
+    deletes the keys and continues from `resume`. The last key's versions are always examined completely. With
+    `run_preemptible`, this may yield.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []

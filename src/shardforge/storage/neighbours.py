@@ -1,6 +1,7 @@
-"""Reads the versions or intents of many keys that lie side by side, by steps of one iterator (`mvcc`). PURE.
+"""Reads the versions or intents of many adjacent keys by stepping one iterator, instead of seeking to each. PURE.
 
-Large transactions need them so. The functions give way where they meet something slow, and their callers then seek.
+Large transactions read this way. The functions stop early when they hit something slow, and their callers then fall
+back to seeks. `mvcc` defines the key format.
 """
 
 from __future__ import annotations
@@ -17,22 +18,22 @@ STEPS_BEFORE_SEEK: Final = 4
 
 
 def newest_rows(engine: Engine, keys: Sequence[bytes], size: int) -> list[tuple[int, bytes]]:
-    """Return the timestamp and the value of the newest version of the first keys.
+    """Return the timestamp and value of the newest version for a prefix of `keys`.
 
-    It stops after `size` bytes, and before a key without a row, a large value or many removed keys.
+    Stops after `size` bytes, and before a key without a row, a large value, or a long run of engine tombstones.
     """
     values: list[bytes] = []
     return list(zip(_newest(engine, keys, values, size), values, strict=True))
 
 
 def newest_times(engine: Engine, keys: Sequence[bytes]) -> list[int] | None:
-    """Return the timestamp of each key's newest version. None: one has no row, or many removed keys are in the way."""
+    """Return each key's newest timestamp, or None if a key has no row or there are too many engine tombstones."""
     found = _newest(engine, keys, None, 1)
     return found if len(found) == len(keys) else None
 
 
 def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, size: int) -> list[int]:
-    """The timestamps of the first keys' rows, whose values go to `values`. Keys that follow each other need no seek."""
+    """Return the rows' timestamps for a prefix of `keys`, and append their values to `values`."""
     end = mvcc.history_span(b"", max(keys) + b"\x00")[1]
     walk = engine.walk(end)
     key_here, value_here, step = walk.key, walk.value, walk.next
@@ -62,9 +63,9 @@ def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, s
 
 
 def first_times(engine: Engine, start: bytes, end: bytes, count: int) -> dict[bytes, int]:
-    """Return the keys of the first `count` versions of a span, each with its newest timestamp.
+    """Return the keys of the first `count` versions in a span, each with its newest timestamp.
 
-    It stops before many removed keys, and never yields.
+    Stops before a long run of engine tombstones, and never yields.
     """
     low, high = mvcc.history_span(start, end)
     walk = engine.walk(high)
@@ -83,9 +84,10 @@ def first_times(engine: Engine, start: bytes, end: bytes, count: int) -> dict[by
 
 
 def first_intents(engine: Engine, start: bytes, end: bytes, count: int, size: int) -> tuple[list[Pair], bytes]:
-    """Return the first intents of a span by their user keys, and the bound up to which these are all.
+    """Return the first intents in a span with their user keys, and the bound up to which the result is complete.
 
-    It stops after `count` intents or `size` bytes, and before a large value or many removed keys. It never yields.
+    Stops after `count` intents or `size` bytes, and before a large value or a long run of engine tombstones. Never
+    yields.
     """
     high = b"i" + end
     walk = engine.walk(high)

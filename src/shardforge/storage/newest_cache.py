@@ -1,17 +1,18 @@
-"""The newest version of hot keys, in memory.
+"""Caches the newest version of hot keys in memory.
 
-A bounded map beside each replica's engine. It is told of every version that the replica applies, so
-an entry is always the newest applied version of its key; what is not there is simply read from the
-engine. Two generations stand in for least-recently-used: a hit in the old one moves the entry to the
-young one; when the young ones of all caches that share a `CacheMemory` have filled half of it, they become the
-old ones. What was in those is freed little by little: all at once would hold up the event loop.
+Each replica has a bounded cache next to its engine. The cache is notified of every version that the replica applies, so
+an entry is always the newest applied version of its key. A miss is read from the engine.
 
-Most written keys are index entries, which nobody reads one by one. So a write is looked at only if the cache has a key
-of the same index (its *account*), and an index gets its first key by a read.
+Two generations approximate LRU eviction. A hit in the old generation moves the entry to the young one. When the young
+generations of all caches that share a `CacheMemory` fill half of it, they become the old generations. The evicted
+entries are freed incrementally, because freeing them all at once would block the event loop.
 
-Invariant: for every entry of the shard's keys, its version equals `mvcc.newest_entry`, unless that version
-was collected (then it is a tombstone here and absent there: both read as "no row"). Each generation's set of
-accounts has those of all its keys.
+Most written keys are index entries, which are not read individually. So a write is considered only if the cache already
+has a key of the same index (its *account*), and an index gets its first cached key through a read.
+
+Invariant: every entry for one of the shard's keys equals `mvcc.newest_entry`, unless that version was garbage
+collected. It is then a tombstone here and absent there, and both mean "no row". Each generation's set of accounts
+includes the accounts of all its keys.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.storage.batches import Versions
 
 Entry = tuple[int, bytes | None]
-"""(version timestamp, value). Timestamp 0 with None: the key has no version."""
+"""(version timestamp, value). (0, None) means that the key has no version."""
 
 _FREED_AT_ONCE: Final = 4
 ABSENT: Final[Entry] = (0, None)
@@ -37,7 +38,7 @@ def _size(key: bytes, entry: Entry) -> int:
 
 
 class CacheMemory:
-    """The memory that several caches share: the busy ones take what the others leave."""
+    """The memory that several caches share. Busy caches use whatever the others do not."""
 
     __slots__ = ("_caches", "_doomed", "budget", "filled")
 
@@ -45,16 +46,16 @@ class CacheMemory:
         self.budget = capacity_bytes // 2
         """The bytes that one generation may hold."""
         self.filled = 0
-        """Bytes of the young generations."""
+        """The total size of the young generations, in bytes."""
         self._caches: list[NewestCache] = []
         self._doomed: list[dict[bytes, Entry]] = []
 
     def share(self, cache: NewestCache) -> None:
-        """Count a cache in."""
+        """Register a cache."""
         self._caches.append(cache)
 
     def turn(self) -> None:
-        """The young generations are full."""
+        """Rotate the generations of all caches, evicting the old ones. Called when the young ones are full."""
         self.filled = 0
         for cache in self._caches:
             self._doom(cache.old)
@@ -62,7 +63,7 @@ class CacheMemory:
             cache.old_accounts, cache.young_accounts = cache.young_accounts, set()
 
     def forget(self, cache: NewestCache) -> None:
-        """Doom all that a cache holds. What its young entries have filled is taken for what as many others have."""
+        """Evict all entries of a cache. The size of its young entries is estimated from the average over all caches."""
         if cache.young:
             self.filled -= self.filled * len(cache.young) // sum([len(each.young) for each in self._caches])
         self._doom(cache.young)
@@ -72,7 +73,7 @@ class CacheMemory:
         self._doomed += [part for part in entries.parts() if part]
 
     def free_later(self) -> None:
-        """Free some of what is doomed, faster than entries are added."""
+        """Free a few evicted entries. This frees them faster than new entries are added."""
         doomed = self._doomed
         if doomed:
             last = doomed[-1]
@@ -83,13 +84,13 @@ class CacheMemory:
                 last.popitem()
 
     def leave(self, cache: NewestCache) -> None:
-        """The cache is used no more."""
+        """Clear and unregister a cache."""
         cache.clear()
         self._caches.remove(cache)
 
 
 class NewestCache:
-    """Newest versions by user key. Not for use by several threads."""
+    """Maps user keys to their newest versions. Not thread-safe."""
 
     __slots__ = ("_memory", "is_paused", "old", "old_accounts", "writes", "young", "young_accounts")
 
@@ -100,13 +101,13 @@ class NewestCache:
         self.old_accounts: set[bytes] = set()
         self._memory = memory
         self.writes = 0
-        """It rises with each commit that is applied, and so names the state that a `fill` was read from."""
+        """Incremented for each applied commit. It identifies the state from which a `fill` was read."""
         self.is_paused = False
-        """Whether a thread is writing the engine. What is read from it meanwhile is not remembered."""
+        """Whether a thread is writing to the engine. Reads from the engine are not cached meanwhile."""
         memory.share(self)
 
     def get(self, key: bytes) -> Entry | None:
-        """The newest version of `key`; None if it must be read from the engine."""
+        """Return the newest version of `key`, or None on a cache miss."""
         entry = self.young.get(key)
         if entry is None:
             entry = self.old.pop(key)
@@ -115,9 +116,9 @@ class NewestCache:
         return entry
 
     def wrote(self, versions: Versions, *, adds: bool) -> None:
-        """Versions were applied. Each is the newest of its key, unless a newer one is known.
+        """Update the cache with applied versions. Each replaces its key's entry, unless that entry is newer.
 
-        Without `adds`, only keys that are here already get them.
+        If `adds` is false, only keys that are already cached are updated.
         """
         self.writes += 1
         timestamp = versions.timestamp
@@ -132,13 +133,13 @@ class NewestCache:
                 self._add(key, (timestamp, value))
 
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:
-        """Remember what the engine had when `writes` was `as_of`; ignored if versions came since."""
+        """Cache an entry that was read when `writes` was `as_of`. It is ignored if versions were applied since."""
         if as_of == self.writes and not self.is_paused and key not in self.young:
             self.old.pop(key)
             self._add(key, entry)
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """Drop keys that have newer versions than are known here."""
+        """Invalidate keys that have newer versions than the cached ones."""
         self.writes += 1
         for key in keys:
             entry = self.young.pop(key)
@@ -147,19 +148,19 @@ class NewestCache:
             self.old.pop(key)
 
     def forget_account(self, account: bytes) -> None:
-        """Drop the keys of an index that was emptied. It would take too long to find them, so all others go too."""
+        """Invalidate the keys of an emptied index. Finding them would be too slow, so this clears the whole cache."""
         if account in self.young_accounts or account in self.old_accounts:
             self.clear()
 
     def share_with(self, other: NewestCache) -> None:
-        """The shard was split: the new one's cache begins with the same tables, and each asks only for its own keys."""
+        """Share the tables with the new shard's cache after a split. Each cache looks up only its own shard's keys."""
         assert other._memory is self._memory, "caches of one node"
         other.young, other.old = self.young, self.old
         other.young_accounts, other.old_accounts = self.young_accounts, self.old_accounts
         self.writes += 1
 
     def clear(self) -> None:
-        """Forget everything: the engine was replaced, or its span cut."""
+        """Invalidate everything, because the engine was replaced or its span was reduced."""
         self._memory.forget(self)
         self.young = KeyTable()
         self.old = KeyTable()

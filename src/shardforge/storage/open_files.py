@@ -1,10 +1,10 @@
-"""How a node divides its limit of open files, and so how many shards it has room for.
+"""Divides a node's limit on open files, which determines how many shards the node can hold.
 
     limit = clients, other nodes and temporary files + shards * (OTHER_FILES + data_files) + the pool
 
-RocksDB closes the data files that were used longest ago to keep within a shard's number. That number is fixed when the
-shard is opened, so every shard counts with all of it. Large shards get more from the *pool*, and so do mirrors, which
-keep all their files open.
+RocksDB closes its least recently used data files to stay within a shard's allowance. That allowance is fixed when the
+shard is opened, so every shard is charged for all of it. Large shards get extra descriptors from the *pool*. So do
+mirrors of other processes' shards, which keep all their files open.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from shardforge.errors import StorageError
 from shardforge.storage.space import Pressure
 
 OTHER_FILES: Final = 8
-"""What a shard keeps open besides data files."""
+"""The number of files other than data files that a shard keeps open."""
 DATA_FILES_MIN: Final = 10
-"""RocksDB takes no lower bound."""
+"""RocksDB does not accept a lower limit."""
 DATA_FILES_MAX: Final = 246
 SPARE_FILES: Final = 1000
-"""For other nodes, workers and temporary files. Up to half of them go into the pool."""
+"""Descriptors for connections to other nodes, workers and temporary files. Up to half of them go into the pool."""
 MIRROR_FILES: Final = SPARE_FILES // 2
-"""Shards leave so many of the pool to mirrors."""
+"""The part of the pool that shards must leave for mirrors."""
 GROWTH_FILES_MAX: Final = 4000
-"""The files of a shard of the default size, if loads have written all of it."""
+"""The number of files in a shard of the default size that was written entirely by bulk loads."""
 LOW_SHARE: Final = 0.8
-"""A node warns when it has this share of the shards that it has room for."""
+"""A node logs a warning when it holds this fraction of its maximum number of shards."""
 REMEDY: Final = "Raise the hard limit of open files (ulimit -n, or LimitNOFILE of systemd), and restart the node."
 _UNLIMITED: Final = 1 << 20
 
 
 class FileBudget(NamedTuple):
-    """A limit of open files, the data files that any shard may keep open, the shards that fit, and the pool."""
+    """The open-file limit, the data files allowed per shard, the maximum number of shards, and the pool's size."""
 
     limit: int
     data_files: int
@@ -44,20 +44,20 @@ class FileBudget(NamedTuple):
     pool: int = 0
 
     def pressure(self, shards: int) -> Pressure:
-        """How near a node with this number of shards is to the limit."""
+        """Return how close a node with this number of shards is to its maximum."""
         if shards >= self.shards:
             return Pressure.FULL
         return Pressure.LOW if shards >= LOW_SHARE * self.shards else Pressure.OK
 
     def warning(self, shards: int) -> str:
-        """What the log says of a node that is near the limit, or beyond it."""
-        follows = "it takes no more" if shards >= self.shards else "soon it takes no more"
+        """Return the log message for a node that is near or beyond its maximum."""
+        follows = "it accepts no more" if shards >= self.shards else "soon it will accept no more"
         room = f"its limit of {self.limit} open files has room for {self.shards}"
-        return f"this node has {shards} shards, and {room}: {follows}, and its shards are not split then. {REMEDY}"
+        return f"this node has {shards} shards, and {room}: {follows}, and its shards then cannot split. {REMEDY}"
 
 
 def budget_of(limit: int, clients: int) -> FileBudget:
-    """Divide a limit. A higher one gives both more shards and more files to each."""
+    """Divide an open-file limit. A higher limit allows both more shards and more files per shard."""
     spare = min(limit // 2, clients + SPARE_FILES)
     for_shards = limit - spare
     share = OTHER_FILES + min(DATA_FILES_MAX, max(DATA_FILES_MIN, isqrt(for_shards) // 3 - OTHER_FILES))
@@ -67,18 +67,19 @@ def budget_of(limit: int, clients: int) -> FileBudget:
 
 
 class FilePool:
-    """The open data files of one process. Any thread may use it."""
+    """Accounts for the open data files of one process. Thread-safe."""
 
     def __init__(self, data_files: int = DATA_FILES_MAX, size: int = MIRROR_FILES) -> None:
         self.data_files = data_files
-        """The files that a shard may keep open besides those that it takes from the pool."""
+        """The number of files that a shard may keep open in addition to those that it reserves from the pool."""
         self.left = self._size = size
         self._lock = Lock()
 
     def take_for_shard(self, files: int) -> int:
-        """Take files for a shard that has so many, and return their number.
+        """Reserve descriptors for a shard that has `files` data files, and return the number reserved.
 
-        A shard may double. The first few may also grow large from nothing, but all of those leave half of the pool.
+        Each shard gets room to double. The first few also get room to grow large from empty, but such reservations
+        together leave half of the pool free.
         """
         with self._lock:
             growth = min(GROWTH_FILES_MAX, (self.left - self._size // 2) // 4)
@@ -88,7 +89,7 @@ class FilePool:
             return taken
 
     def try_take(self, count: int) -> bool:
-        """Take exactly so many files, if they are left. A negative count gives files back."""
+        """Reserve exactly `count` descriptors if they are available. A negative count releases them."""
         with self._lock:
             if count > self.left:
                 return False
@@ -96,17 +97,17 @@ class FilePool:
             return True
 
     def give_back(self, count: int) -> None:
-        """Return files that were taken."""
+        """Release reserved descriptors."""
         self.try_take(-count)
 
 
 def budget_of_process(clients: int) -> FileBudget:
-    """Divide the limit that this process has now."""
+    """Divide this process's current open-file limit."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return budget_of(_UNLIMITED if limit == resource.RLIM_INFINITY else limit, clients)
 
 
 def no_room(nodes: Collection[int]) -> StorageError:
-    """The error for one more shard on nodes that have all they have room for."""
+    """Return the error for adding a shard to nodes that already hold their maximum."""
     message = f"node {min(nodes)} has no room for another shard within its limit of open files"
     return StorageError(message, "53000", hint=REMEDY)

@@ -1,7 +1,8 @@
-"""Reading past damaged files where nobody else has the data: the rows before them, and where rows can be read again.
+"""Reads around corrupt blocks when no other replica has the data: returns the rows before them, and where to resume.
 
-Nothing says where a damaged block ends. So keys are tried at growing distances until one can be read, and then between
-the last two. Where two damaged blocks are close to each other, what lies between them may be passed over.
+The end of a corrupt block is unknown. So the search probes keys at exponentially growing distances until one is
+readable, and then bisects between the last two probes. If two corrupt blocks are close together, the readable rows
+between them may be skipped.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ from shardforge.storage.damage import DamageError
 
 type Row = tuple[bytes, bytes]
 type Rows = Callable[[bytes], Iterator[Row]]
-"""The rows from a key on."""
+"""Returns the rows from a key onward."""
 
 EXTRA_BYTES = 4
-"""Keys differ in this many bytes more than the one after which the damage begins has."""
+"""Probe keys are this many bytes longer than the bounds of the search."""
 
 
 class Gap(NamedTuple):
-    """An unreadable stretch: everything between two rows. None: from the beginning of a span, or up to its end."""
+    """An unreadable range between two rows. `before` or `after` is None if the range extends to the span's edge."""
 
     start: bytes
     before: Row | None
@@ -29,11 +30,11 @@ class Gap(NamedTuple):
 
 
 def read_past(rows: Rows, start: bytes, end: bytes, rows_max: int) -> tuple[list[Row], Gap | None, bytes]:
-    """Rows from `start` on, up to the first damage; the gap there, if any; where to go on."""
+    """Return the rows from `start` up to the first corruption, the gap there if any, and the key to resume from."""
     found: list[Row] = []
     try:
         for row in islice(rows(start), rows_max):
-            found.append(row)  # noqa: PERF402 - those before the damage are wanted
+            found.append(row)  # noqa: PERF402 - keep the rows read before an error
     except DamageError:
         at = found[-1][0] + b"\x00" if found else start
         resume, after = _readable_from(rows, at, end)
@@ -42,7 +43,7 @@ def read_past(rows: Rows, start: bytes, end: bytes, rows_max: int) -> tuple[list
 
 
 def _readable_from(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | None]:
-    """A key after `start` from which rows can be read, and the first of them; `end` where there is none."""
+    """Return a key after `start` from which rows are readable, and the first such row. The key is `end` if none is."""
     width = max(len(start), len(end)) + EXTRA_BYTES
     bad, last = _number(start, width), _number(end, width)
     first, step = bad, 1
@@ -65,7 +66,7 @@ def _readable_from(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | N
 
 
 def _readable(rows: Rows, start: bytes) -> list[Row] | None:
-    """The first row from a key on, if any; None: it cannot be read."""
+    """Return a list with the first row from `start`, if there is one. Return None if it cannot be read."""
     try:
         return list(islice(rows(start), 1))
     except DamageError:

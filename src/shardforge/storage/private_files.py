@@ -1,7 +1,7 @@
-"""Creates the files and folders that operators see: only their owner can read them, and none replaces another.
+"""Creates the files and directories that operators see. Only their owner can read them, and none overwrites another.
 
-Libraries such as RocksDB choose their own modes. Their files lie in private folders, and the program sets `UMASK`.
-All calls block, and raise OSError.
+Libraries such as RocksDB choose their own modes. Their files are kept in private directories, and the program sets
+`UMASK`. All calls block, and raise OSError.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ FILE_MODE: Final = 0o600
 FOLDER_MODE: Final = 0o700
 UMASK: Final = 0o077
 _STEM_BYTES_MAX: Final = 230
-"""File systems allow 255 bytes, which must also hold a number and a suffix."""
+"""File systems allow names of 255 bytes, which must also leave room for a number and a suffix."""
 _SPECIAL: Final = re.compile(r"[\x00-\x1f\x7f%./\\]")
 
 
 def open_private(path: str | Path, flags: int) -> int:
-    """`os.open`, by which a new file is private. It also serves as the `opener` of `open`."""
+    """Like `os.open`, but a new file is private. It can also be passed as the `opener` of `open`."""
     return os.open(path, flags, FILE_MODE)
 
 
@@ -33,15 +33,18 @@ def create_file(path: Path) -> BinaryIO:
 
 
 def create_folder(path: Path, *, exist_ok: bool = False) -> None:
-    """Create a private folder, and any missing folders above it."""
+    """Create a private directory and any missing parents."""
     path.mkdir(FOLDER_MODE, parents=True, exist_ok=exist_ok)
 
 
 class OutputFolder:
-    """A new folder whose files are named after objects of a database. Any role may have chosen those names."""
+    """A new directory whose files are named after database objects.
+
+    Those names are untrusted: any role can choose them.
+    """
 
     def __init__(self, path: Path) -> None:
-        """Raises FileExistsError."""
+        """Create the directory. Raises FileExistsError."""
         create_folder(path)
         self.path = path
 
@@ -64,6 +67,6 @@ class OutputFolder:
 
 
 def _stem(names: Sequence[str]) -> str:
-    """One component of a path. Separators and control characters are percent-encoded, as in a URL."""
+    """Join names into one path component. Separators and control characters are percent-encoded, as in a URL."""
     escaped = ".".join(_SPECIAL.sub(lambda found: f"%{ord(found[0]):02X}", name) for name in names)
     return escaped.encode()[:_STEM_BYTES_MAX].decode(errors="ignore")

@@ -1,7 +1,9 @@
-"""The folders of a machine's further processes: `process_2`, `process_3` ... inside its data directory.
+"""Manages the subdirectories `process_2`, `process_3` and so on, which belong to a machine's additional processes.
 
-Each is a data directory of its own (`layout.py`), and may hold the only replica of a shard.
-Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter no file of the operator.
+Each is a complete data directory (`layout.py`), and may hold the only replica of a shard.
+
+Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter deletes none of the operator's
+files.
 """
 
 from __future__ import annotations
@@ -19,22 +21,22 @@ from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 
 _NAME: Final = re.compile(r"process_([2-9]|[1-9][0-9]+)")
 _DISPOSABLE: Final = re.compile(r"cluster|shards|reserve|bulk|columns|vectors|spill|process_[0-9]+")
-"""What a node makes in its directory. Anything else may be the operator's, such as a key or a dictionary."""
+"""The entries that a node creates. Anything else may be the operator's, such as a key or a dictionary."""
 
 
 def number_of(folder: Path, files: Files = OS_FILES) -> int:
-    """The number of the process that a data directory belongs to."""
+    """Return the number of the process that a data directory belongs to."""
     found = _NAME.fullmatch(folder.name)
     return int(found[1]) if found and files.exists(folder.parent / CLUSTER_FILE) else 1
 
 
 def machine_directory(folder: Path) -> Path:
-    """The data directory of the whole machine, from that of any of its processes."""
+    """Return the machine's top-level data directory, given that of any of its processes."""
     return folder if number_of(folder) == 1 else folder.parent
 
 
 def further_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
-    """The folders of those further processes that have joined a cluster, by their numbers. Raises StorageError."""
+    """Return the directories of the additional processes that have joined a cluster, by number. Raises StorageError."""
     try:
         found = {number_of(folder, files): folder for folder in matching(files, path, "process_*")}
         return {
@@ -47,12 +49,12 @@ def further_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
 
 
 def holds_replicas(folder: Path, files: Files = OS_FILES) -> bool:
-    """Whether a data directory has the folder of any shard."""
+    """Whether a data directory contains any shard."""
     return any(matching(files, folder / "shards", "shard_*[0-9]"))
 
 
 def is_foreign(folder: Path) -> bool:
-    """Whether a further folder is from before `shardforge recover` gave its machine a new cluster.
+    """Whether an additional process's directory predates the new cluster that `shardforge recover` created.
 
     Raises: StorageError.
     """
@@ -71,7 +73,7 @@ def require_whole(path: Path, files: Files = OS_FILES) -> None:
 
 
 def retire(folder: Path) -> Path | None:
-    """Take the folder of a node that is no member out of use; its new name if it is kept. Raises OSError."""
+    """Retire a removed node's directory. If it has replicas, rename it and return the new path. Raises OSError."""
     if not holds_replicas(folder):
         remove(folder)
         return None
@@ -81,12 +83,12 @@ def retire(folder: Path) -> Path | None:
 
 
 def clear_after_leave(path: Path) -> Path | None:
-    """Make the directory of a machine that has left a new one; where its replicas or foreign files are kept, if any.
+    """Reset the directory of a machine that has left the cluster.
 
-    Raises: StorageError.
+    Returns the path at which its replicas or unknown files are preserved, if it has any. Raises StorageError.
     """
     with closing(DataDirectory.take(path)) as directory:
-        directory.found_no_more()  # after a crash half way, a founder without shards would make them anew
+        directory.found_no_more()  # otherwise a crash midway would leave a founder that recreates its shards
         kept = directory.retire()
     unreadable: list[OSError] = []
     names = (name for _, folders, files in kept.walk(on_error=unreadable.append) for name in folders + files)
@@ -101,7 +103,7 @@ def clear_after_leave(path: Path) -> Path | None:
 
 
 def remove(folder: Path) -> None:
-    """Delete a folder. It loses its name first, so that no process starts on a part of it. Raises OSError."""
+    """Delete a directory. It is renamed first, so that no process starts on a partial one. Raises OSError."""
     removed = folder.with_suffix(".removed")
     shutil.rmtree(removed, ignore_errors=True)  # a crash may have left it
     _rename(folder, removed)

@@ -1,7 +1,7 @@
-"""Committed versions that a reader knows of, and that its engine may not have yet. PURE.
+"""Holds recently committed versions that a mirror's engine may not have yet, as an overlay for its readers. PURE.
 
-Invariant: the versions of a key are added in the order of their timestamps, and none is older than the engine's. So a
-version here that a reader may see hides all that the engine has of its key.
+Invariant: a key's versions are added in timestamp order, and none is older than the engine's. So a version here that is
+visible to a reader supersedes all the engine's versions of that key.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from shardforge.storage.engine import Write
 from shardforge.storage.newest_cache import Entry
 
 type Commits = Sequence[tuple[int, Sequence[Write]]]
-"""The timestamp and the writes of each commit of a batch."""
+"""The timestamp and the writes of each commit in a batch."""
 
 
 class RecentVersions:
-    """The versions of the last batches of one shard."""
+    """The versions of one shard's most recent batches."""
 
     def __init__(self) -> None:
         self.keys: list[bytes] = []
@@ -26,12 +26,12 @@ class RecentVersions:
         self.count = 0
         """The number of versions."""
         self.looked = 0
-        """The keys that scans have looked at since the last `drop`."""
+        """The number of keys that scans have examined since the last `drop`."""
         self._batches: list[tuple[int, Commits]] = []
         self._versions: dict[bytes, list[Entry]] = {}
 
     def add(self, index: int, commits: Commits) -> None:
-        """Add the batch that ends with the entry at `index`."""
+        """Add the batch that ends with the log entry at `index`."""
         self._batches.append((index, commits))
         for timestamp, writes in commits:
             self.count += len(writes)
@@ -44,14 +44,14 @@ class RecentVersions:
                     versions.append((timestamp, value))
 
     def drop(self, applied: int) -> None:
-        """Forget the batches that the engine has, which are those up to the entry at `applied`."""
+        """Drop the batches up to the log entry at `applied`, which the engine now has."""
         kept = [batch for batch in self._batches if batch[0] > applied]
         self.keys, self.count, self.looked, self._batches, self._versions = [], 0, 0, [], {}
         for index, commits in kept:
             self.add(index, commits)
 
     def version(self, key: bytes, timestamp: int) -> Entry | None:
-        """The version of a key as of a timestamp, or None if the engine has that one."""
+        """Return the version of a key as of a timestamp, or None if it must be read from the engine."""
         versions = self._versions.get(key)
         if versions is not None:
             for entry in reversed(versions):
@@ -60,14 +60,14 @@ class RecentVersions:
         return None
 
     def narrowed(self, start: bytes, end: bytes, most: int, reverse: bool) -> Bounds:
-        """The part of a span that a scan reads first, with `most` keys from here at most."""
+        """Return the leading part of a span, in scan order, that contains at most `most` of these keys."""
         first, behind = bisect_left(self.keys, start), bisect_left(self.keys, end)
         if behind - first <= most:
             return start, end
         return (self.keys[behind - most], end) if reverse else (start, self.keys[first + most])
 
     def overlay(self, start: bytes, end: bytes, timestamp: int, reverse: bool) -> list[Write]:
-        """What lies over the engine's rows of a span as of a timestamp. The key that a scan meets first comes last."""
+        """Return the writes that overlay a span as of a timestamp, ordered so that the scan's first key is last."""
         keys = self.keys[bisect_left(self.keys, start) : bisect_left(self.keys, end)]
         self.looked += len(keys)
         found: list[Write] = []

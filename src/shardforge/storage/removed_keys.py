@@ -1,4 +1,4 @@
-"""Where an engine's removed keys lie so densely that a compaction is worth the files that it rewrites. PURE."""
+"""Finds the key ranges in which deletions are dense enough to justify the cost of a compaction. PURE."""
 
 from __future__ import annotations
 
@@ -14,31 +14,32 @@ SAMPLE_MAX: Final = 4096
 
 
 class RemovedKeys:
-    """A sample of removed keys. Each stands for the same number of them."""
+    """A uniform sample of deleted keys. Each sampled key represents the same number of deletions."""
 
     def __init__(self) -> None:
         self._keys: list[bytes] = []
         self._weight = 1
         self._skipped = 0
-        """The keys that come before the next one of the sample."""
+        """The number of keys to skip before sampling the next one."""
 
     def add(self, keys: Sequence[bytes]) -> None:
-        """Note keys that were removed."""
+        """Record deleted keys."""
         self._keys += keys[self._skipped :: self._weight]
         self._skipped = (self._skipped - len(keys)) % self._weight
         while len(self._keys) > SAMPLE_MAX:
             self._keys, self._weight = self._keys[::2], 2 * self._weight
 
     def take_dense(self, files: Sequence[DataFile], bytes_a_key: int) -> tuple[list[Bounds], int]:
-        """Return the spans of the files that cost `bytes_a_key` at most for each removed key, and those keys' number.
+        """Return the spans of the files that cost at most `bytes_a_key` per deleted key, and the number of those keys.
 
-        A file costs the bytes of all that overlap it, because its compaction rewrites them. The keys are forgotten.
+        A file's cost is the total size of all files that overlap it, because compacting it rewrites them. The keys in
+        the returned spans are removed from the sample.
         """
         keys, overlaps = sorted(self._keys), _Overlaps(files)
         spans: list[Bounds] = []
         for first, last, _, held in sorted(files):
             removed = self._weight * (bisect_right(keys, last) - bisect_left(keys, first))
-            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):  # the sample ends with its process
+            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):  # a restart loses the sample
                 continue
             if spans and first < spans[-1][1]:
                 spans[-1] = spans[-1][0], max(spans[-1][1], last + b"\x00")
@@ -60,5 +61,5 @@ class _Overlaps:
         self._ended = [0, *accumulate([file.size for file in by_last])]
 
     def bytes_of(self, first: bytes, last: bytes) -> int:
-        """The bytes of the files that have begun by the last key, and have not ended before the first."""
+        """Return the total size of the files that overlap [first, last]."""
         return self._begun[bisect_right(self._firsts, last)] - self._ended[bisect_left(self._lasts, first)]

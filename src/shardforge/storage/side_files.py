@@ -1,7 +1,8 @@
-"""Reads of side files: those outside the data directory, such as certificates, the configuration and extensions.
+"""Reads *side files*, which are files outside the data directory, such as certificates, configuration and extensions.
 
-Such a file may lie on a mount that hangs for ever, and a call to it cannot be interrupted. So each subject has a few
-daemon threads of its own: a hang takes none from the shards or from another subject, and does not delay the exit.
+Such a file may be on a mount that hangs forever, and the system call cannot be interrupted. So each subject (kind of
+file) has a few daemon threads of its own. A hang then takes no threads from the shards or from another subject, and
+does not delay exit.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from typing import Any, Final
 from shardforge.errors import StorageError
 
 READ_SECONDS: Final = 4.0
-"""It is below the timeout of a call between nodes, so pg_reload_conf() gets every node's answer."""
+"""This is below the RPC timeout between nodes, so that pg_reload_conf() gets a response from every node."""
 THREADS_MAX: Final = 4
 CALLS_MAX: Final = 1000
 
 
 class DaemonPool:
-    """Daemon threads, of which there are as many as calls have been under way at once."""
+    """A pool of daemon threads that grows to the peak number of concurrent calls, up to `size`."""
 
     def __init__(self, name: str, size: int) -> None:
         self._name = name
@@ -39,7 +40,7 @@ class DaemonPool:
 
     @property
     def backlog(self) -> int:
-        """The calls that run or are queued."""
+        """The number of running or queued calls."""
         return len(self._open)
 
     def submit[T](self, call: Callable[[], T]) -> Future[T]:
@@ -55,7 +56,7 @@ class DaemonPool:
 
     def _work(self) -> None:
         while True:
-            self._run(*self._calls.get())  # a variable would keep the last file's bytes
+            self._run(*self._calls.get())  # a local variable would keep the last file's contents alive
 
     def _run[T](self, call: Callable[[], T], future: Future[T]) -> None:
         try:
@@ -67,7 +68,7 @@ class DaemonPool:
             self._open.remove(future)
 
     def linger(self, seconds: float) -> None:
-        """Block until the calls have ended, or for `seconds`."""
+        """Block until the calls have finished, or for at most `seconds`."""
         with self._lock:
             futures = list(self._open)
         wait(futures, seconds)
@@ -77,7 +78,7 @@ _pools: Final[dict[str, DaemonPool]] = {}
 
 
 async def read_side_file[T](subject: str, read: Callable[[], T]) -> T:
-    """The result of `read()`, made on a thread. Raises: what it raises; StorageError 58030 for OSError or a hang."""
+    """Run `read()` on a thread and return its result. An OSError or a timeout raises StorageError 58030."""
     future = asyncio.wrap_future(_submit(subject, read))
     try:
         await asyncio.wait({future}, timeout=READ_SECONDS)
@@ -87,7 +88,7 @@ async def read_side_file[T](subject: str, read: Callable[[], T]) -> T:
 
 
 def read_side_file_now[T](subject: str, read: Callable[[], T]) -> T:
-    """`read_side_file` for a process without an event loop. It blocks for at most `READ_SECONDS`."""
+    """Like `read_side_file`, for a process without an event loop. Blocks for at most `READ_SECONDS`."""
     future = _submit(subject, read)
     wait({future}, READ_SECONDS)
     return _result(subject, future)

@@ -1,6 +1,6 @@
-"""Disk space for what statements and feeds cannot keep in memory.
+"""Provides temporary files for the data that statements and feeds cannot keep in memory.
 
-A spill file has no name, so nothing is left of it when it is closed, and when the process ends for whatever reason.
+A spill file is anonymous, so it disappears when it is closed, or when the process ends for any reason.
 """
 
 from __future__ import annotations
@@ -18,33 +18,37 @@ from shardforge.scheduler.yielding import on_thread
 from shardforge.storage.files import OS_FILES, failure
 
 WRITE_BYTES: Final = 512 * 1024
-"""Smaller pieces are written together: each write goes to a thread, as a full or slow disk may hold it up."""
+"""Smaller writes are buffered up to this size.
+
+Each write runs on a thread, because a full or slow disk may block it.
+"""
 
 
 class Piece(NamedTuple):
-    """Where something is in a spill file."""
+    """The location of some data in a spill file."""
 
     offset: int
     size: int
 
 
 class SpillCounts(Protocol):
-    """Counts the files of one user of the space, and all bytes that were written to them."""
+    """Counts one user's temporary files, and the total bytes written to them."""
 
     temp_files: int
     temp_bytes: int
 
 
 class Spill(Protocol):
-    """Makes spill files."""
+    """Creates spill files."""
 
     def file(self) -> SpillFile: ...
 
 
 class SpillSpace:
-    """The disk space that a node's statements and feeds share. `directory` None: the system's temporary directory.
+    """The temporary disk space that a node's statements and feeds share.
 
-    `lacks_space`: whether the disk is nearly full. Then nothing more is put there.
+    If `directory` is None, the system's temporary directory is used. `lacks_space` reports whether the disk is nearly
+    full, in which case nothing more is written.
     """
 
     def __init__(
@@ -54,20 +58,20 @@ class SpillSpace:
         self.size_max = size_max
         self.used = 0
         self.files = 0
-        """How many there have been."""
+        """The total number of files created so far."""
         self.lacks_space = lacks_space
         self.handles: WeakSet[_Handle] = WeakSet()
 
     def file(self) -> SpillFile:
-        """A new file, to be closed after use. Raises StorageError."""
+        """Create a file, which must be closed after use. Raises StorageError."""
         return SpillFile(self)
 
     def open_files(self) -> list[tuple[int, int, int]]:
-        """The descriptor, the size and the time of the last write (microseconds since 1970) of each open file."""
+        """Return the descriptor, size and modification time (microseconds since 1970) of each open file."""
         return sorted((one.number, one.size, os.fstat(one.number).st_mtime_ns // 1000) for one in list(self.handles))
 
     def take(self, size: int) -> None:
-        """Count bytes that are about to be written. Raises QueryError 53400 and 53100."""
+        """Account for bytes that are about to be written. Raises QueryError 53400 and 53100."""
         if self.used + size > self.size_max:
             raise QueryError(
                 f"temporary file size exceeds columns.spill_size ({self.size_max // 1024}kB)",
@@ -80,22 +84,22 @@ class SpillSpace:
 
 
 class CountedSpace:
-    """The way of one database to the node's space. Its files lie there, and are counted for the database too."""
+    """One database's view of the node's spill space. Its files also count towards that database's statistics."""
 
     def __init__(self, whole: SpillSpace, counts: SpillCounts) -> None:
         self._whole, self._counts = whole, counts
 
     def file(self) -> SpillFile:
-        """A new file, to be closed after use. Raises StorageError."""
+        """Create a file, which must be closed after use. Raises StorageError."""
         made = SpillFile(self._whole, self._counts)
         self._counts.temp_files += 1
         return made
 
 
 class _Handle:
-    """An open file and its disk space. Both are given back when nobody has it any more.
+    """An open file and its disk space. Both are released when the last reference is dropped.
 
-    A statement that is cancelled may leave a write under way, on a thread.
+    This matters because a cancelled statement may leave a write in progress on a thread.
     """
 
     __slots__ = ("__weakref__", "_space", "number", "size")
@@ -122,7 +126,7 @@ def _read(handle: _Handle, pieces: Sequence[Piece]) -> list[bytes]:
 
 
 class SpillFile:
-    """Pieces of bytes, written one behind the other and read in any order."""
+    """A temporary file whose pieces are appended sequentially and read in any order."""
 
     def __init__(self, space: SpillSpace, counts: SpillCounts | None = None) -> None:
         self._space, self._counts = space, counts
@@ -142,7 +146,7 @@ class SpillFile:
         self.close()
 
     def close(self) -> None:
-        """Give the disk space back."""
+        """Release the disk space."""
         self._handle = None
 
     def _open(self) -> _Handle:
@@ -150,7 +154,7 @@ class SpillFile:
         return self._handle
 
     def write(self, data: bytes) -> Piece:
-        """Keep some bytes. Raises QueryError 53400, StorageError."""
+        """Append data, and return its location. Raises QueryError 53400 and StorageError."""
         piece = Piece(self._open().size + len(self._waiting), len(data))
         self._waiting += data
         if len(self._waiting) >= WRITE_BYTES:
@@ -158,7 +162,7 @@ class SpillFile:
         return piece
 
     def flush(self) -> None:
-        """Write what was kept back. Raises as `write`."""
+        """Write out the buffered data. Raises the same errors as `write`."""
         if not self._waiting:
             return
         handle, data, self._waiting = self._open(), bytes(self._waiting), bytearray()
@@ -173,7 +177,7 @@ class SpillFile:
             raise failure(error, "write a temporary file") from error
 
     def read(self, pieces: Sequence[Piece]) -> list[bytes]:
-        """The bytes of these pieces. Raises StorageError."""
+        """Read the given pieces. Raises StorageError."""
         handle = self._open()
         if any(piece.offset + piece.size > handle.size for piece in pieces):
             self.flush()
@@ -183,7 +187,7 @@ class SpillFile:
             raise failure(error, "read a temporary file") from error
 
     def opened(self) -> BinaryIO:
-        """All of it, as a file to read from the start. Raises as `write`."""
+        """Return a file object that reads all the data from the start. Raises the same errors as `write`."""
         self.flush()
         file = os.fdopen(os.dup(self._open().number), "rb")
         file.seek(0)

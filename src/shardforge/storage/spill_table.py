@@ -1,6 +1,6 @@
-"""Values by key in a temporary file, for what is too large for memory and is asked for key by key.
+"""Provides a key-value table in a temporary file, for data that is too large for memory and is looked up by key.
 
-It is a database of SQLite without a name, a journal or syncs. Like a read of RocksDB, a call stays on the event loop.
+It is an anonymous SQLite database without a journal or syncs. As with RocksDB reads, calls run on the event loop.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.storage.files import failure
 from shardforge.storage.spill import SpillSpace
 
 ROW_BYTES: Final = 24
-"""About what a row takes besides its value, and its key in the table and in the index."""
+"""Estimated overhead per row, in addition to its value and the copies of its key in the table and the index."""
 
 _CREATE: Final = """
 PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE; PRAGMA cache_size = -2048;
@@ -25,7 +25,7 @@ BEGIN
 
 
 class SpillTable:
-    """Its file and its disk space are given back when nobody has it any more. Every call may raise StorageError."""
+    """A temporary key-value table, deleted when its last reference is dropped. Every call may raise StorageError."""
 
     def __init__(self, space: SpillSpace) -> None:
         self._space = space
@@ -46,22 +46,22 @@ class SpillTable:
             self._database.close()
 
     def add(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        """Keep a few pairs. A key that is here keeps its value. Raises as `SpillSpace.take` too."""
+        """Add a few pairs. An existing key keeps its old value. Also raises the errors of `SpillSpace.take`."""
         size = sum(ROW_BYTES + 2 * len(key) + len(value) for key, value in pairs)
         self._space.take(size)
         self._size += size
         try:
             self._database.executemany("INSERT OR IGNORE INTO pairs VALUES (?, ?)", pairs)
         except sqlite3.Error as error:
-            self._database.close()  # without a journal the file may be torn, so no read may trust it
+            self._database.close()  # without a journal the file may be torn, so it must not be read
             raise _failure(error, "write") from error
 
     def get(self, key: bytes) -> bytes | None:
-        """The key's value; None if it has none."""
+        """Return the key's value, or None if it has none."""
         try:
             row = self._database.execute("SELECT value FROM pairs WHERE key = ?", (key,)).fetchone()
         except sqlite3.Error as error:
-            self._database.close()  # a read writes pages too, to make room in the cache
+            self._database.close()  # a read may also write, when it evicts pages from the cache
             raise _failure(error, "read") from error
         return None if row is None else bytes(row[0])
 

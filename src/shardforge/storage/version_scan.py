@@ -1,9 +1,8 @@
-"""The rows of a span that a reader sees, a list at a time, from an iterator over the engine's versions (`mvcc`). PURE.
+"""Reads the visible rows of a span in batches, from an iterator (`Walk`) over the engine's versions (`mvcc`). PURE.
 
-It seeks past the versions of a row that its reader does not need, and jumps over deleted rows by the shard's `Gaps`.
-Backwards, it reaches the rows with many versions by the shard's `HotRows`.
-Where tables lie between each other, it seeks past the rows of the other tables too.
-Each read begins with a seek, so many scans may take turns on one iterator.
+The scan seeks past a row's versions that the reader does not need, and skips runs of deleted rows using the shard's
+`Gaps`. In reverse, it uses the shard's `HotRows` to reach rows with many versions. If tables are interleaved, it also
+seeks past the rows of other tables. Each read starts with a seek, so many scans can share one iterator.
 """
 
 from __future__ import annotations
@@ -20,67 +19,67 @@ from shardforge.storage.hot_rows import HotRows
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
-"""Where this many pairs in a row are of no use, a seek is quicker than more steps."""
+"""After this many consecutive useless pairs, a seek is faster than further steps."""
 SEEKS_MAX: Final = 15
-"""Where key after key has needed that seek, up to this many further keys get it at once. Then steps are tried again."""
+"""If consecutive keys have each needed a seek, up to this many more seek immediately before steps are tried again."""
 PASSED_MIN: Final = limits.declare(__name__, "PASSED_MIN", 32, small=2)
-"""Fewer versions between two rows make no gap that is worth a note."""
+"""Minimum number of versions between two rows for the gap to be worth recording."""
 LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
-"""A read ends with the key that brings the versions it has looked at to this number: less than a millisecond."""
+"""A read stops at the end of a key once it has examined this many versions, which takes under a millisecond."""
 PROBE_ROWS: Final = 2
-"""A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""
+"""Rows to read after a seek among interleaved tables. This doubles until a long run of unwanted rows is found."""
 
 type Onward = Callable[[bytes, bool], bytes | None]
-"""None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted.
+"""Returns None for a key that the scan wants. For any other key, returns a later bound to which the scan can skip.
 
-If the second argument says that the scan goes backwards, the bound is at most that key, and none from there on to it is
-wanted.
+If the second argument is true, the scan is in reverse. The bound is then at most that key, and no key between the two
+is wanted.
 """
 
 
 class VersionScan:
-    """A scan at one timestamp. `start` and `end` bound what it has not read yet."""
+    """A scan at one timestamp. `start` and `end` bound the part that it has not read yet."""
 
     def __init__(self, timestamp: int, reverse: bool, onward: Onward | None = None) -> None:
-        """With `onward`, it leaves out the keys that are not wanted."""
+        """With `onward`, the scan skips the keys that are not wanted."""
         self._onward = onward
         self._probe = PROBE_ROWS
         self.left_out = 0
-        """The rows that it has read and not wanted, since its user set this to zero."""
+        """The number of unwanted rows read since the caller last reset this to zero."""
         self._timestamp = timestamp
         self._seen = mvcc.newest_suffix(timestamp)
         self._reverse = reverse
         self.start = b""
         self.end = b""
         self.stuck = False
-        """Whether a walk has given up here. Only a thorough one gets on."""
+        """Whether an iterator gave up here because of too many tombstones. Only a thorough one can continue."""
         self.looked = 0
-        """The versions that it has looked at, and the bytes that it has found, since its user set these to zero."""
+        """The versions examined (`looked`) and bytes returned (`size`) since the caller last reset them."""
         self.size = 0
         self._jumped = False
         self._seeks = 0
-        """For so many more keys, a forward scan passes the old versions by a seek without trying steps."""
+        """The number of further keys for which a forward scan seeks past old versions without trying steps first."""
         self._next_seeks = 0
-        """What `_seeks` becomes when steps fail again. It grows until they suffice for a key."""
+        """The next value of `_seeks` if steps fail again. It grows until steps are enough for some key."""
 
     def aim(self, start: bytes, end: bytes) -> None:
-        """Go on with a span."""
+        """Set the span to read next."""
         self.start, self.end = start, end
 
     @property
     def is_due(self) -> bool:
-        """Whether it has read as much as it should before others run."""
+        """Whether the scan has read enough that it should yield to the event loop."""
         return self.looked >= LOOKED_MAX or self.size > mvcc.PORTION_BYTES
 
     def read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
-        """The next rows: `count` of them, unless it ends, `is_due` or is `stuck` before. Raises: StorageError."""
+        """Return the next `count` rows, or fewer if the scan ends, `is_due` or is `stuck`. Raises StorageError."""
         looked, onward = self.looked, self._onward
         found = self._read(walk, gaps, count) if onward is None else self._read_wanted(walk, gaps, count, onward)
         walk.end_read(self.looked - looked)
         return found
 
     def wanted(self, writes: list[Write]) -> list[Write]:
-        """Those of some writes whose keys `read` would not leave out."""
+        """Return those writes whose keys `read` would not skip."""
         onward = self._onward
         return writes if onward is None else [write for write in writes if onward(write[0], self._reverse) is None]
 
@@ -97,7 +96,7 @@ class VersionScan:
                 self.end = max(min(self.end, bound), self.start)
             elif bound is not None:
                 self.start = min(max(self.start, bound), self.end)
-            # Where tenants have a row or two, a seek for each would take longer than the steps.
+            # If each tenant has only a row or two, stepping is faster than a seek for each.
             is_long_run = bound is not None and bounds[len(bounds) // 2 - 1] == bound
             self._probe = PROBE_ROWS if is_long_run else min(2 * self._probe, LOOKED_MAX)
             if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
@@ -126,7 +125,7 @@ class VersionScan:
             gaps.note(start, end, self._timestamp)
 
     def _forwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
-        """Read up to the next gap at most. `passed` counts the versions since the last key that is no part of a gap."""
+        """Read forwards, at most up to the next gap. `passed` counts the versions since the last key outside a gap."""
         start, end, seen = self.start, self.end, self._seen
         low, high = mvcc.history_span(start, end)
         walk.seek(low, high, False)
@@ -150,7 +149,7 @@ class VersionScan:
                     self._note(walk, gaps, alive + b"\x00" if alive else start, end)
                 self.start = end
                 return
-            if not begun:  # the versions of a key come behind the bound that is just after the key
+            if not begun:  # a key's versions sort after the bound key + NUL, so skip them
                 begun = key >= start
                 if not begun:
                     decided = key
@@ -175,7 +174,7 @@ class VersionScan:
             if repeats:
                 self._next_seeks = 0
             decided, repeats = key, 0
-            if here[-1] & 1:  # complemented: an even byte is a tombstone's
+            if here[-1] & 1:  # the suffix is complemented, so even means tombstone
                 if passed >= PASSED_MIN:
                     self._note(walk, gaps, alive + b"\x00" if alive else start, key)
                 alive, passed = key, 0
@@ -193,14 +192,17 @@ class VersionScan:
             step()
 
     def _count_seek(self, repeats: int) -> None:
-        """Note a seek past a key's versions. Rows that are written together have about as many of them."""
+        """Record a seek past a key's versions.
+
+        Rows that are written together tend to have similar numbers of versions.
+        """
         if repeats > STEPS:
             self._seeks, self._next_seeks = self._next_seeks, min(2 * self._next_seeks + 1, SEEKS_MAX)
         else:
             self._seeks -= 1
 
     def _add(self, walk: Walk, found: list[Pair], key: bytes, engine_key: bytes, value: bytes) -> bool:
-        """Add a row; whether it was a large one, for which the walk has left its place."""
+        """Append a row. Return whether it had a large value, in which case reading it has moved the iterator."""
         large = len(value) == STUB_BYTES and is_stub(value)
         if large:
             value = walk.whole(engine_key, value)
@@ -209,7 +211,10 @@ class VersionScan:
         return large
 
     def _backwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
-        """As `_forwards`. The versions of a key come oldest first, so a key is decided when the next one comes."""
+        """Like `_forwards`, in reverse.
+
+        Versions come oldest first, so a key is decided only when the next key appears.
+        """
         start, end, seen = self.start, self.end, self._seen
         low, high = mvcc.history_span(start, end)
         walk.seek(low, high, True)
@@ -221,7 +226,7 @@ class VersionScan:
             self.looked += 1
             here: bytes | None = key_here()
             if here is None and walk.gave_up():
-                # Newer versions of the key at hand may lie behind the removed keys. A seek tells, if a gap follows.
+                # The current key may have newer versions beyond the tombstones. If a gap follows, check with a seek.
                 in_gap = bool(current) and current < end and gaps.before(current, self._timestamp) is not current
                 reached, self.stuck = self.end, not in_gap
                 if in_gap and self._passes(walk, found, current):
@@ -261,7 +266,7 @@ class VersionScan:
                         if passed >= PASSED_MIN:
                             self._note(walk, gaps, key + b"\x00", edge)
                         return
-                    value, passed = None, passed + STEPS  # it belongs to the gap, and has cost that many steps
+                    value, passed = None, passed + STEPS  # it is part of the gap, and cost that many steps
                 walk.seek(low, b"v" + key, True)
                 continue
             if here[-8:] < seen:
@@ -271,7 +276,7 @@ class VersionScan:
             step()
 
     def _takes_hot_row(self, walk: Walk, hot_rows: HotRows, found: list[Pair]) -> bool:
-        """Going backwards, be done with the next key by seeks forwards, if it was hot and is still the next one."""
+        """In reverse, handle the next key with forward seeks if it was hot and is still next. Return whether it was."""
         end, count = self.end, len(found)
         key = hot_rows.before(end)
         if key is None or key < self.start:
@@ -283,12 +288,12 @@ class VersionScan:
         is_next = not walk.gave_up() if here is None else here >= high or here[1:-8] >= end
         if is_next:
             self._passes(walk, found, key)
-        if len(found) == count:  # deleted rows need the steps that find their gap
+        if len(found) == count:  # deleted rows must be stepped over to find their gap
             hot_rows.forget(end)
         return is_next
 
     def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
-        """Going backwards, be done with a key by a seek, or else be `stuck`; whether the key is a part of a gap."""
+        """In reverse, handle a key with one seek, or else set `stuck`. Return whether the key is part of a gap."""
         prefix = b"v" + key
         walk.seek(prefix + self._seen, prefix + mvcc.AFTER_OLDEST, False)
         here: bytes | None = walk.key()
@@ -302,7 +307,7 @@ class VersionScan:
         return self._is_dead(walk, key)
 
     def _is_dead(self, walk: Walk, key: bytes) -> bool:
-        """Whether the newest version of a key is a tombstone that this reader sees."""
+        """Whether a key's newest version is a tombstone that is visible to this reader."""
         prefix = b"v" + key
         walk.seek(prefix, prefix + mvcc.AFTER_OLDEST, False)
         here: bytes | None = walk.key()
@@ -312,7 +317,7 @@ class VersionScan:
 def rows_of(
     engine: Engine, gaps: Gaps, start: bytes, end: bytes, timestamp: int, *, reverse: bool = False
 ) -> Iterator[Pair]:
-    """The rows of a span one by one, in the state at this call. Others may run only while it passes many versions."""
+    """Iterate over a span's rows as of the time of this call. Yields only while skipping many versions."""
     scan = VersionScan(timestamp, reverse)
     scan.aim(start, end)
     return _rows(scan, engine.walk(mvcc.history_span(start, end)[1], thorough=True), gaps)

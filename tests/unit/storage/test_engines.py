@@ -328,7 +328,7 @@ def test_damaged_blocks_are_reported_and_never_read_as_absence(tmp_path: Path, s
         lambda: [engine.first(b"k%04d" % n, b"l") for n in range(5000)],
     ]
     for call in calls:
-        with pytest.raises(StorageError, match="data is damaged") as raised:
+        with pytest.raises(StorageError, match="data is corrupt") as raised:
             call()
         assert raised.value.sqlstate == "XX001"
         del raised

@@ -222,7 +222,7 @@ def test_damaged_metadata_is_named(tmp_path: Path, text: str) -> None:
     directory = open_directory(tmp_path)
     for path in (folder.metadata, folder.path / "metadata.toml.copy"):
         path.write_text(text)
-    with pytest.raises(StorageError, match=r"metadata.toml.* is damaged") as raised:
+    with pytest.raises(StorageError, match=r"metadata.toml.* is corrupt") as raised:
         directory.read_metadata(1)
     assert raised.value.sqlstate == "XX001"
     directory.close()

@@ -35,7 +35,7 @@ def test_a_bit_flip_anywhere_below_the_mark_is_damage(tmp_path: Path) -> None:
         segment.write_bytes(flipped)
         error = refused(tmp_path)
         assert str(segment) in error.message
-        with pytest.raises(StorageError, match="damaged"):
+        with pytest.raises(StorageError, match="corrupt"):
             next(running.checks())(len(data))
     running.close()
     segment.write_bytes(data)
@@ -102,7 +102,7 @@ def test_a_damaged_mark_is_told_and_an_unreadable_tail_is_damage_then(tmp_path: 
     segment = segments(tmp_path)[0]
     whole = segment.read_bytes()
     segment.write_bytes(whole[:-1] + b"?")
-    assert "nor the mark" in refused(tmp_path).message
+    assert "neither can the mark" in refused(tmp_path).message
     segment.write_bytes(whole)
     log = RaftLog.open(tmp_path)
     assert str(tmp_path / "mark") in log.repaired

@@ -32,7 +32,7 @@ def test_after_a_failed_sync_the_log_is_out_of_use(tmp_path: Path) -> None:
         log.sync()
     files.sync_error = None
     for call in (log.sync, lambda: log.append([]), lambda: log.truncate_suffix(1)):
-        with fails_with("58030", StorageError, match="out of use"):
+        with fails_with("58030", StorageError, match="is unusable"):
             call()
     assert log.read(1, 3) == entries(1, 3)
     log = reopened(log, tmp_path)
@@ -106,6 +106,6 @@ def test_a_log_writes_no_more_to_a_segment_whose_successor_has_its_name() -> Non
     log.append([(1, 1, b"x" * SEGMENT_SIZE_SMALL)])
     with pytest.raises(StorageError, match="No space"):
         log.sync()
-    with pytest.raises(StorageError, match="out of use"):
+    with pytest.raises(StorageError, match="is unusable"):
         log.append([(2, 1, b"a start would not read this")])
     assert RaftLog.open(Path("/"), files).last_index == 1

@@ -1,4 +1,4 @@
-"""Copies of engines (`Engine.checkpoint`), opened by another process to read what was stored at that moment."""
+"""Opens an engine's checkpoint (`Engine.checkpoint`) in another process, to read the state that it captured."""
 
 from __future__ import annotations
 
@@ -16,37 +16,37 @@ from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.options import live_files, read_only, until
 
 _CACHE_BYTES: Final = 8 << 20
-"""Data that is read once needs no cache, except for the files' indexes."""
+"""Data that is read once needs no cache, so this is only for the files' indexes."""
 _WRITE_BYTES: Final = 1 << 20
 
 
 class CopiedFile(NamedTuple):
-    """A file of sorted pairs."""
+    """An SST file of a checkpoint."""
 
     path: Path
     first: bytes
     last: bytes
-    """No key in it is larger."""
+    """An inclusive upper bound on the file's keys."""
 
 
 class Copy:
-    """An engine that nobody writes to. It is opened only when it is asked, which takes as long as a small job."""
+    """A read-only checkpoint. Its engine is opened lazily, because opening it takes as long as a small job."""
 
     def __init__(self, path: Path, files: list[CopiedFile] | None, large: Sequence[bytes] = ()) -> None:
         self.files = files
-        """The files that together hold all pairs; None: only the engine knows."""
+        """The files that together hold all pairs, or None if the data can be read only through the engine."""
         self.large = large
-        """The keys for which the files have stubs in the place of large values, in order."""
+        """The keys whose values in the files are stubs of large values, in order."""
         self._path = path
         self._engine: Engine | None = None
 
     @property
     def engine(self) -> Engine:
-        """The engine, which stays open until `close`."""
+        """The engine, which is opened on first use and stays open until `close`."""
         if self._engine is None:
             if (self._path / CHECKPOINT_NAME).exists():
                 self._engine = MemoryEngine.from_checkpoint(self._path)
-            else:  # as if it were damaged, it rewrites no files: that takes longer than to read them
+            else:  # `damaged` disables compactions, which would take longer than reading the files
                 self._engine = RocksEngine(self._path, SharedMemory(_CACHE_BYTES, _WRITE_BYTES), damaged=True)
         return self._engine
 
@@ -57,13 +57,13 @@ class Copy:
 
 
 def open_copy(path: Path) -> Copy:
-    """The engine whose copy is in a folder."""
+    """Open the checkpoint in a directory."""
     if (path / CHECKPOINT_NAME).exists():
         return Copy(path, None)
     try:
         with read_only(path) as database:
             return Copy(path, [CopiedFile(*file) for file in live_files(database, path)], _large_keys(database))
-    except Exception:  # noqa: BLE001 - rocksdict has no class for them. The engine says what is wrong, when it is asked
+    except Exception:  # noqa: BLE001 - rocksdict raises bare Exceptions; the engine reports the error when it is used
         return Copy(path, None)
 
 

@@ -1,4 +1,4 @@
-"""Checks that read all files of a RocksDB instance, through read-only instances whose caches are empty."""
+"""Verifies all files of a RocksDB instance by reading them through read-only instances with empty caches."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ from shardforge.storage.rocksdb.options import until
 
 
 class FileChecks:
-    """The checks of one instance."""
+    """The file checks of one instance."""
 
     def __init__(self, database: rocksdict.Rdict, folder: Path, failure: Callable[[Exception], StorageError]) -> None:
-        """`failure` notes an error of RocksDB, and returns the one to raise."""
+        """`failure` records a RocksDB error, and returns the exception to raise."""
         self._database = database
         self._folder = folder
         self._failure = failure
 
     def __iter__(self) -> Iterator[Check]:
-        """The list of files, then each file as it is, and then its pairs, whose blocks have checksums."""
+        """Check the manifest, and then each file: first its raw bytes, and then its pairs, which verifies checksums."""
         yield self._check_list
         for file in self._live_files():
             yield reading(self._folder / file["name"].lstrip("/"))
             yield self._check_of(file["name"], file["start_key"], file["end_key"])
 
     def _live_files(self) -> list[dict[str, Any]]:
-        """The checks are slow, so the instance may have been closed since they began. Raises StorageError then."""
+        """List the live files. Raises StorageError if the instance was closed while the slow checks were running."""
         try:
             return self._database.live_files()
         except Exception as error:
             raise self._failure(error) from error
 
     def is_lost(self, name: str, said: str) -> bool:
-        """Whether an error of another instance is about a file that still counts, and not one that is gone for good."""
+        """Whether another instance's error concerns a live file, rather than one that was legitimately removed."""
         if name not in said:
             return False
         gone = not (self._folder / name.lstrip("/")).exists()
@@ -48,14 +48,14 @@ class FileChecks:
 
     def _view(self) -> rocksdict.Rdict:
         options = rocksdict.Options(raw_mode=True)
-        options.set_max_open_files(DATA_FILES_MAX)  # it opens only the first few, and those that it reads
-        options.set_wal_dir(str(self._folder.parent))  # or it would replay the log that is written for mirrors
+        options.set_max_open_files(DATA_FILES_MAX)  # it opens only the first few files, and those that it reads
+        options.set_wal_dir(str(self._folder.parent))  # otherwise it would replay the WAL written for mirrors
         return rocksdict.Rdict(str(self._folder), options, {"default": options}, rocksdict.AccessType.read_only())
 
     def _check_list(self, _: int) -> tuple[int, bool]:
-        """Read MANIFEST and CURRENT, which RocksDB itself reads only when it opens."""
+        """Read MANIFEST and CURRENT, which RocksDB itself reads only on opening."""
         error = self._error_of_list()
-        # RocksDB also blames the list for a file that a compaction has just removed, but never twice for the same one.
+        # RocksDB also blames the manifest for a file that a compaction has just removed, but never twice for one file.
         if error is not None and str(error) == str(self._error_of_list()):
             raise self._failure(error) from error
         return 0, False
@@ -63,12 +63,12 @@ class FileChecks:
     def _error_of_list(self) -> Exception | None:
         try:
             self._view().close()
-        except Exception as error:  # noqa: BLE001 - rocksdict raises bare ones
+        except Exception as error:  # noqa: BLE001 - rocksdict raises bare Exceptions
             return error if is_about_list(error) else None
         return None
 
     def _check_of(self, name: str, start: bytes, last: bytes) -> Check:
-        """The check of one file's span."""
+        """Return the check that reads one file's key range."""
         end = last + b"\x00"
         cursor: Any = None
 
@@ -87,7 +87,7 @@ class FileChecks:
             except Exception as error:
                 if self.is_lost(name, str(error)):
                     raise self._failure(error) from error
-                more = False  # files were compacted meanwhile: the next round reads what they became
-            return 0, more  # the bytes were counted when the file was read
+                more = False  # the file was compacted; the next round checks the output
+            return 0, more  # the bytes were counted when the raw file was read
 
         return check

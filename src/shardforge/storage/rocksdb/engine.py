@@ -1,8 +1,8 @@
-"""The RocksDB engine: one instance per shard, with one column family. `reader` has the half that reads.
+"""Implements the RocksDB engine, with one instance and one column family per shard. `reader` has the read methods.
 
-Block cache and memtable memory are shared by all instances of a node
-(`SharedMemory`). A crash loses what no flush has covered; the shard's Raft log brings it back.
-RocksDB's own log is written only for mirrors. It is never synced, and is removed before the engine is opened.
+All instances of a node share the block cache and the memtable memory (`SharedMemory`). A crash loses unflushed writes,
+which are then replayed from the shard's Raft log. RocksDB's own WAL is written only for mirrors. It is never synced,
+and is deleted before the engine is opened.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ from shardforge.storage.sst.writer import link_file, link_table
 from shardforge.storage.tally import RecentWrites, Tally
 
 _FLUSH_OVERHEAD: Final = 32 << 10
-"""Bytes that a flush writes besides the pairs. One that begins another MANIFEST needs more, and may still fail."""
+"""Bytes that a flush writes in addition to the pairs. One that starts a new MANIFEST needs more, and may still fail."""
 
 
 def _write_options(*, logged: bool) -> rocksdict.WriteOptions:
     options = rocksdict.WriteOptions()
-    options.disable_wal = not logged  # type: ignore[assignment, method-assign]  # a property, whatever the stub says
+    options.disable_wal = not logged  # type: ignore[assignment, method-assign]  # a property, despite the stub
     return options
 
 
@@ -73,7 +73,7 @@ def _is_plain(batch: Batch) -> bool:
 class RocksEngine(RocksReader):
     """One shard's RocksDB instance.
 
-    `close` releases the files once no snapshot and no unfinished scan of this engine is referenced.
+    After `close`, the files are released once no snapshot or unfinished scan of this engine is referenced.
     """
 
     def __init__(
@@ -85,9 +85,10 @@ class RocksEngine(RocksReader):
         damaged: bool = False,
         roomy: bool = False,
     ) -> None:
-        """`damaged`: files of it are, and it is opened all the same; see `options_of`.
+        """Open the instance.
 
-        `roomy`: a flush has found no room, so RocksDB is not to begin one by itself soon.
+        With `damaged`, it opens even though some files are corrupt; see `options_of`. `roomy` is for after a flush has
+        run out of disk space, and enlarges the memtable so that RocksDB does not start another flush soon.
         """
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
@@ -95,27 +96,27 @@ class RocksEngine(RocksReader):
             tables, has_list = len(matching(OS_FILES, path, "*.sst")), OS_FILES.exists(path / "CURRENT")
         except OSError as unlisted:
             raise failure(unlisted, f"open {path}") from unlisted
-        if tables and not has_list:  # else RocksDB starts empty, and deletes them
-            raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
+        if tables and not has_list:  # otherwise RocksDB would start empty and delete them
+            raise DamageError(f'data is corrupt: "{path / "CURRENT"}" is missing')
         self._pooled = shared.files.take_for_shard(tables)
         try:
             self._anchor = new_anchor(path)
             remove_logs(path)
             size, open_files = file_size(OS_FILES.measure(path).total), shared.files.data_files + self._pooled
             options = options_of(shared, memory, compression, size, open_files, damaged=damaged)
-            # Without the second mention an existing database gets the options of its first day, and a small cache.
+            # Without the column family options, an existing database would get its original options and a small cache.
             database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
         except Exception as error:
             shared.files.give_back(self._pooled)
             raise failure(error, f"open {path}") from error
         super().__init__(path, database)
         self._logged = False
-        """Whether writes also go into RocksDB's own log, from which mirrors read them."""
+        """Whether writes also go to RocksDB's own WAL, from which mirrors read them."""
         self._errors = 0
-        """How many failures in the background are known to be over."""
+        """The number of background errors that are known to be resolved."""
         self._recent = RecentWrites()
         self._lost_seconds = 0.0
-        """The time that scans have lost among removed keys, since a flush was last considered."""
+        """The time that scans have spent skipping tombstones since a flush was last considered."""
         self._noting_flush = Lock()
         self._file_tally = FileTally()
         shared.add(self)
@@ -127,7 +128,7 @@ class RocksEngine(RocksReader):
                 raise
 
     def write(self, batch: Batch) -> None:
-        """Apply all of `batch`, in order, at once."""
+        """Apply `batch` in order and atomically."""
         if not self._large and not self._large.ahead and _is_plain(batch):
             self._write(NativeBatch(batch))
             return
@@ -135,7 +136,7 @@ class RocksEngine(RocksReader):
             pass
 
     def write_in_steps(self, batch: Batch) -> Iterator[None]:
-        """Like `write`, with a step for each piece of a large value, and one before the last."""
+        """Like `write`, but with one step per piece of a large value, and a pause before a large final write."""
         pairs = pairs_of(batch)
         if not any(key.startswith(PIECES) for key, _ in pairs):
             return self._steps(pairs)
@@ -174,16 +175,16 @@ class RocksEngine(RocksReader):
         self._write(native)
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
-        """Write a piece of the large value that `key` is about to get. Nobody sees it yet."""
+        """Store in advance a piece of the large value that `key` will get. It is not visible yet."""
         self._write(NativeBatch(self._large.piece_ahead(key, number, data)))
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """Return the stub that stands for the large value of `key` in a batch, or None if pieces are missing."""
+        """Return the stub that represents the large value of `key` in a batch, or None if pieces are missing."""
         stub = self._large.ahead.get(key)
         return stub.encoded() if stub is not None and stub.pieces == pieces else None
 
     def end_ahead(self, key: bytes | None) -> None:
-        """Remove the pieces that have not become the value of `key`, or of any key if that is None."""
+        """Delete the pieces that have not become the value of `key`, or of any key if `key` is None."""
         for ended in [one for one in self._large.ahead if key in (one, None)]:
             native = NativeBatch([(AHEAD + ended, None)])
             unused = self._large.end_ahead(ended)
@@ -193,7 +194,7 @@ class RocksEngine(RocksReader):
             self._write(native)
 
     def delete_span(self, start: bytes, end: bytes) -> None:
-        """Remove every key of the span, by one range tombstone."""
+        """Delete every key in the span with one range tombstone."""
         native = NativeBatch([])
         native.writes.delete_range(start, end)
         if self._large or self._large.ahead:
@@ -208,29 +209,29 @@ class RocksEngine(RocksReader):
         try:
             self._database.write(native.writes, _LOGGED if self._logged else _UNLOGGED)
         except Exception as error:
-            if self._logged:  # a failed write to the log stops RocksDB without being counted, so `write_rate` must ask
+            if self._logged:  # a failed WAL write stops RocksDB but is not counted, so `write_rate` must probe
                 self._logged, self._errors = False, -1
             raise self._failure(error, "write data") from error
         finally:
             self._cursors = []
             self._is_writing = False
-        # It is noted only now, or a flush on another thread might seem to cover it.
+        # Record this only after the write, or a flush on another thread might appear to cover it.
         if self._recent.note(native.sizes, native.count):
             self._recent.close_segment(self._unflushed_entries())
         self._shared.relieve()
 
     def begin_showing(self) -> str:
-        """Log the writes from now on, and return the folder in which other processes can open a `RocksMirror`."""
+        """Start writing the WAL, and return the directory in which other processes can open a `RocksMirror`."""
         self._logged = True
         return str(self.path.absolute())
 
     @property
     def is_showing(self) -> bool:
-        """Whether every write since `begin_showing` was logged."""
+        """Whether every write since `begin_showing` has gone to the WAL."""
         return self._logged
 
     def end_showing(self) -> None:
-        """Log no more writes."""
+        """Stop writing the WAL."""
         self._logged = False
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
@@ -255,15 +256,15 @@ class RocksEngine(RocksReader):
             self.ingest([piece for piece in self.get_many(keys) if piece is not None])
 
     def write_rate(self) -> float:
-        """Bytes a second that RocksDB takes now without making the writer, and with it the interpreter, wait.
+        """Return the bytes per second that RocksDB currently accepts without stalling the writer, which holds the GIL.
 
-        Raises: StorageError when it takes nothing any more until it is opened again; NoSpaceError after a flush that
-        found no room. RocksDB would go on only when a whole memtable's limit is free.
+        Raises: StorageError if RocksDB rejects all writes until it is reopened, and NoSpaceError after a flush that ran
+        out of space. RocksDB itself would resume only once the free space reached a memtable's size limit.
         """
         if self._retired:
             raise DamageError(self.damage.message) if self.damage else no_space()
         errors = self._database.property_int_value("rocksdb.background-errors") or 0
-        if errors != self._errors:  # also of one that is stopped, which it may stay for ever
+        if errors != self._errors:  # also detects a stopped instance, which may never recover
             try:
                 waits.try_writing(self._database)
             except Exception as error:
@@ -272,12 +273,12 @@ class RocksEngine(RocksReader):
         return waits.write_rate(self._database)
 
     def memtable_bytes(self) -> int:
-        """The bytes that a flush begun now would write."""
+        """Return the bytes that a flush would write now."""
         return 0 if self._get is closed_get else self._figure("rocksdb.cur-size-active-mem-table")
 
     @property
     def flushing(self) -> bool:
-        """Whether memtables wait to be written."""
+        """Whether any memtables are waiting to be flushed."""
         return self._get is not closed_get and bool(self._figure("rocksdb.num-immutable-mem-table"))
 
     def can_flush(self) -> bool:
@@ -285,14 +286,14 @@ class RocksEngine(RocksReader):
         try:
             return not self._retired and OS_FILES.measure(self.path).free > self.memtable_bytes() + _FLUSH_OVERHEAD
         except OSError:
-            return True  # the flush will say what is wrong
+            return True  # the flush will report the error
 
     def begin_flush(self) -> None:
-        """Have what is in memory written behind the caller's back."""
+        """Start a flush in the background."""
         waits.begin_flush(self._database)
 
     def note_lost_time(self, seconds: float) -> None:
-        """Begin a flush once scans have lost as much time as it costs. Removed keys are slowest in the memtable."""
+        """Start a flush once scans have lost as much time as it would cost. Tombstones are slowest in the memtable."""
         self._lost_seconds += seconds
         if self._lost_seconds < FLUSH_SECONDS_MIN or self._get is closed_get or self.damage is not None:
             return
@@ -303,7 +304,7 @@ class RocksEngine(RocksReader):
                 self.begin_flush()
 
     def flush(self) -> None:
-        """Return once every write made before the call is in synced files; blocks."""
+        """Flush all earlier writes to synced files. Blocks."""
         if not self.can_flush():
             raise no_space()
         cleared, database, pieces, recent = self._cleared, self._database, self._pieces, self._recent
@@ -312,7 +313,7 @@ class RocksEngine(RocksReader):
         unused = pieces.unused(partial(self.scan_stubs, PIECES, PIECES_END))
         try:
             database.flush(wait=True)
-            if FULL_SYNC is not None:  # RocksDB's own syncs may end in the drive's cache
+            if FULL_SYNC is not None:  # RocksDB's own syncs may leave data in the drive's cache
                 OS_FILES.sync_folder(self.path)
             pieces.remove(unused)
         except Exception as error:
@@ -323,14 +324,15 @@ class RocksEngine(RocksReader):
         self._cursors = []
 
     def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
-        """A copy in hard links. There is no log, so it flushes first, unless the files have all of the `accounts`.
+        """Create a checkpoint from hard links. With no WAL it must flush first, unless `accounts` are already flushed.
 
-        A flush makes a file that overlaps those of all earlier ones, so every fourth leads to a compaction.
+        Avoiding the flush matters: each one creates a file that overlaps the earlier ones, so every fourth causes a
+        compaction.
         """
         if accounts and self._recent.are_flushed(accounts) and self._link_flushed(path):
             return
         self.flush()
-        state = self.snapshot()  # it keeps the files of pieces
+        state = self.snapshot()  # this pins the piece files
         try:
             rocksdict.Checkpoint(self._database).create_checkpoint(str(path))
             self._pieces.link_into(path)
@@ -350,8 +352,8 @@ class RocksEngine(RocksReader):
             raise self._failure(error, f"make a checkpoint in {path}") from error
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Rewrite the span's files without what was removed; blocks."""
-        self.flush()  # RocksDB would, also without room
+        """Compact the span's files to drop deleted data. Blocks."""
+        self.flush()  # RocksDB would flush anyway, even without space
         database = self._database
         errors = self._figure(PROPERTIES["background_errors"])
         try:
@@ -360,40 +362,40 @@ class RocksEngine(RocksReader):
         except Exception as error:
             raise self._failure(error, "compact data", database) from error
         self._cursors = []
-        if self._figure(PROPERTIES["background_errors"]) != errors:  # rocksdict does not pass the status on
+        if self._figure(PROPERTIES["background_errors"]) != errors:  # rocksdict does not return the status
             try:
                 self.write_rate()
             except DamageError, EngineError:
-                return  # the next writer is told
-            # From now on RocksDB would wait for as much free space as a compaction reads, however little it writes.
+                return  # the next write reports it
+            # RocksDB would now wait for as much free space as a compaction reads, however little it writes.
             self.retire()
             raise no_space()
 
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
-        """Flush, and return about how many bytes the files still hold of each of these emptied spans. It blocks."""
+        """Flush, and estimate how many bytes the files still hold for each of these deleted spans. Blocks."""
         self.flush()
         return self._sizes().bytes_of(spans)
 
     def data_files(self) -> list[DataFile]:
-        """Flush, and list the files. It blocks."""
+        """Flush, and list the data files. Blocks."""
         self.flush()
         return self._sizes().listed()
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
-        """Return the spans of files in which nothing counts any more. It blocks."""
+        """Return the spans of files that contain no live data. Blocks."""
         return self._sizes().dead_spans()
 
     def removals(self) -> Removals:
-        """Return what the files say was removed since they were compacted. It blocks."""
+        """Return the uncompacted deletions, from file metadata. Blocks."""
         return self._sizes().removals()
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """Return a few hundred keys of a span, each with the bytes in files from it to the next. It blocks."""
+        """Sample a few hundred keys of a span, each with the file bytes up to the next one. Blocks."""
         return self._sizes().weights(start, end)
 
     def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
-        """Return about how many bytes the versions of some accounts take, in a span of user keys. It blocks."""
-        recent = self._recent.sizes(self._unflushed_entries())  # first: a flush meanwhile hides nothing
+        """Estimate the bytes that the versions of each account take within a span of user keys. Blocks."""
+        recent = self._recent.sizes(self._unflushed_entries())  # first, so that a concurrent flush hides nothing
         try:
             files = self._database.live_files()
         except Exception as error:
@@ -406,7 +408,7 @@ class RocksEngine(RocksReader):
         return active + self._figure("rocksdb.num-entries-imm-mem-tables")
 
     def share_before(self, key: bytes) -> float:
-        """Estimate the part of what is stored that has smaller keys, from 0 to 1."""
+        """Estimate the fraction of the stored data that has smaller keys, from 0 to 1."""
         return self._sizes().share_before(key)
 
     def _sizes(self) -> FileSizes:
@@ -416,20 +418,20 @@ class RocksEngine(RocksReader):
             raise self._failure(error, "read metrics") from error
 
     def keep_files(self) -> None:
-        """Compact no more: RocksDB takes no writes after it met damage in a compaction."""
+        """Disable compactions, because RocksDB rejects all writes once a compaction has hit corruption."""
         self._database.set_options({"disable_auto_compactions": "true"})
 
     def retire(self) -> None:
-        """Change no file any more, so that another engine can open the folder. Reads go on. Blocks."""
+        """Stop modifying files, so that another engine can open the directory. Reads still work. Blocks."""
         if not self._retired:
             waits.stop_background(self._database)
-            for file in self._database.live_files():  # it can read only the files that it has open
+            for file in self._database.live_files():  # afterwards it can read only files that are already open
                 self.iterator(self._brief).seek(file["start_key"])
             self._retired = True
             remove_anchor(self._anchor)
 
     def exchange(self, other: RocksEngine) -> None:
-        """Go on with the database of another engine, which has this one's then."""
+        """Swap the underlying database with that of another engine."""
         self.path, other.path = other.path, self.path
         self._anchor, other._anchor = other._anchor, self._anchor
         self._pooled, other._pooled = other._pooled, self._pooled
@@ -448,24 +450,24 @@ class RocksEngine(RocksReader):
             self._shared.remove(engine) if engine._get is closed_get else self._shared.add(engine)
 
     def checks(self) -> Iterator[Check]:
-        """Return checks that together read everything that is in files, past the engine's caches."""
+        """Return checks that together read all data in the files, bypassing the engine's caches."""
         database = self._database
         return iter(FileChecks(database, self.path, lambda error: self._failure(error, "read data", database)))
 
     def approximate_size(self) -> int:
-        """Bytes of SST files and memtables."""
+        """Return the size of the SST files and memtables, in bytes."""
         return self._figure(PROPERTIES["sst_bytes"]) + self._figure(PROPERTIES["memtable_bytes"])
 
     def statistics(self) -> dict[str, int]:
-        """RocksDB's properties, for metrics."""
+        """Return RocksDB's properties, for metrics."""
         return {name: self._figure(key) for name, key in PROPERTIES.items()}
 
     def figure(self, name: str) -> int:
-        """One of those properties, or 0."""
+        """Return one of the `statistics`, or 0."""
         return self._figure(PROPERTIES[name]) if name in PROPERTIES else 0
 
     def close(self) -> None:
-        """Release files and memory, once the last reader has gone; nothing is written any more."""
+        """Stop all writes. Files and memory are released once the last reader is gone."""
         if self._get is closed_get:
             return
         self._get = closed_get

@@ -1,13 +1,14 @@
-"""The folders of one shard's engine: `data`, and `data.1`, `data.2` and so on while another engine is being made.
+"""Manages a shard's engine directories: `data`, and `data.1`, `data.2` and so on while a replacement is being built.
 
     data.7/ is durable  ->  metadata.toml names it  ->  data/ is removed  ->  data.7/ becomes data/
 
-The second step decides, and a start finishes the others. The first releases of format 2 kept the numbered names, so
-their folders get the name `data` in the same way.
+The second step is the commit point, and the next start completes the remaining steps. The first releases of format 2
+kept the numbered names, so their directories are renamed to `data` in the same way.
 
-RocksDB finds and removes files by path for as long as an instance has readers, which an open cursor may be long after
-the engine was closed. So each instance gets a path of its own that leads through an empty folder, its *anchor*:
-`data/open.3/..`. Once the anchor is removed, the instance reaches only the files that it has open.
+RocksDB opens and deletes files by path for as long as an instance has readers, and an open cursor can outlive the
+engine by a long time. So each instance gets its own path, which leads through an empty directory called its *anchor*
+(unrelated to a transaction's anchor): `data/open.3/..`. Once the anchor is removed, the instance can access only the
+files that it already has open.
 """
 
 from __future__ import annotations
@@ -24,23 +25,23 @@ from shardforge.storage.files import OS_FILES, Files, matching
 
 DATA: Final = "data"
 _READY: Final = "data.ready"
-"""Format 1's name for a snapshot that was about to replace `data`."""
+"""The name that format 1 used for a snapshot that was about to replace `data`."""
 _ANCHOR: Final = "open"
 _DETOUR: Final = re.compile(rf"/{_ANCHOR}\.\d+/\.\.")
 
 _numbers: Final = count(1)
-"""No name is given twice in one process."""
+"""Ensures that one process never reuses a name."""
 
 
 def new_folder(shard: Path) -> Path:
-    """A free name for the folder of another engine of the shard."""
+    """Return an unused directory name for another engine of the shard."""
     while (path := shard / f"{DATA}.{next(_numbers)}").exists():
         pass
     return path
 
 
 def new_anchor(folder: Path) -> Path:
-    """Make the anchor for an instance of RocksDB, and the folder if need be. Earlier instances lose their anchors."""
+    """Create the anchor for a RocksDB instance, and its directory if necessary. Removes earlier instances' anchors."""
     for earlier in matching(OS_FILES, folder, f"{_ANCHOR}.*"):
         remove_anchor(earlier)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -50,22 +51,23 @@ def new_anchor(folder: Path) -> Path:
 
 
 def remove_anchor(anchor: Path) -> None:
-    """Cut an instance off from its folder."""
-    with suppress(FileNotFoundError):  # it went with the folder, or another instance has opened that
+    """Cut off an instance's access to its directory."""
+    with suppress(FileNotFoundError):  # removed with the directory, or by a later instance
         anchor.rmdir()
 
 
 def remove_logs(folder: Path) -> None:
-    """Remove RocksDB's own logs. They lack the writes that no mirror wanted, so nothing may be recovered from them."""
+    """Delete RocksDB's own WAL files. They omit writes that no mirror needed, so they must not be used for recovery."""
     for log in matching(OS_FILES, folder, "*.log"):
         log.unlink(missing_ok=True)
 
 
 def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
-    """Make a copy of what an instance has in files, without a sync. False: its files changed, and there is no copy.
+    """Hard-link an instance's flushed state into `copy`, without syncing. If its files change, undo and return False.
 
-    RocksDB lists a file only when it is whole, and removes it only after the list says so.
-    So a list that has not grown meanwhile names only files that were linked. `is_open`: the folder is still its own.
+    RocksDB adds a file to the manifest only when it is complete, and deletes it only after the manifest has dropped it.
+    So if the manifest did not grow meanwhile, every file that it names was linked. `is_open` reports whether the
+    directory still belongs to the instance.
     """
     copy.mkdir(mode=0o700)
     with suppress(FileNotFoundError):
@@ -73,7 +75,7 @@ def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
         manifest = folder / current.decode("ascii", "replace").strip()
         listed = manifest.read_bytes()
         for file in matching(OS_FILES, folder, "*.sst"):
-            with suppress(FileNotFoundError):  # it was on the list no more
+            with suppress(FileNotFoundError):  # it was no longer in the manifest
                 (copy / file.name).hardlink_to(file)
         if manifest.stat().st_size == len(listed) and (folder / "CURRENT").read_bytes() == current and is_open():
             (copy / manifest.name).write_bytes(listed)
@@ -84,17 +86,17 @@ def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
 
 
 def without_anchors(text: str) -> str:
-    """A message of RocksDB with the files' plain paths."""
+    """Remove the anchors from the paths in a RocksDB message."""
     return _DETOUR.sub("", text)
 
 
 def interrupted(files: Files, shard: Path) -> str | None:
-    """The folder that a node of format 1 was putting in the place of `data` when it stopped."""
+    """Return the directory with which a format 1 node was replacing `data` when it stopped, if any."""
     return _READY if files.exists(shard / _READY) else None
 
 
 def put_in_place(files: Files, folder: Path) -> None:
-    """Give the name `data` to the folder that metadata.toml names, durably. A folder that is gone has it already."""
+    """Durably rename the directory that metadata.toml names to `data`. If it is missing, it was already renamed."""
     if files.exists(folder):
         with suppress(FileNotFoundError):
             files.remove_folder(folder.with_name(DATA))
@@ -103,11 +105,11 @@ def put_in_place(files: Files, folder: Path) -> None:
 
 
 def remove_others(files: Files, shard: Path) -> None:
-    """Remove the folders that stops and crashes left beside `data`."""
+    """Remove the other engine directories that shutdowns and crashes have left next to `data`."""
     for path in matching(files, shard, f"{DATA}.*"):
         files.remove_folder(path)
 
 
 def remove(path: Path) -> None:
-    """Remove a closed engine's folder. Its readers go on with the files that they have open."""
-    shutil.rmtree(path, ignore_errors=True)  # what stays is removed at the next start
+    """Remove a closed engine's directory. Its readers continue with the files that they have open."""
+    shutil.rmtree(path, ignore_errors=True)  # leftovers are removed at the next start

@@ -1,7 +1,7 @@
-"""The bytes of each account in RocksDB's files. A file never changes, so each is looked at once.
+"""Computes the bytes per account (table or index) in RocksDB's files. Each immutable file is read only once.
 
-A file of one account tells its bytes in its properties, and any other in its index.
-Only the blocks in which one account ends and another begins are opened, and no more than `MIXED_MAX` of a file.
+If a file holds a single account, its size comes from the file's properties. Otherwise it comes from the file's index.
+Only blocks that cross an account boundary are read, and at most `MIXED_MAX` of them per file.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ log = logging.getLogger("shardforge.storage")
 
 
 class Sizes(NamedTuple):
-    """The bytes of some files by account."""
+    """The bytes per account in a set of files."""
 
     by_account: Counter[bytes]
     complete: bool
 
 
 class FileTally:
-    """The tally of the files of one instance. Any thread may ask."""
+    """Caches the bytes per account in the files of one instance. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -39,7 +39,7 @@ class FileTally:
         self._sum = Sizes(Counter(), True)
 
     def of(self, folder: Path, files: Sequence[Mapping[str, Any]], span: Bounds) -> Sizes:
-        """The sizes within a span of user keys. After a split, the files also hold keys of the other half."""
+        """Return the sizes within a span of user keys. After a split, the files also hold keys of the other half."""
         with self._lock:
             known = self._files if span == self._span else {}
             if span == self._span and known.keys() == {file["name"] for file in files}:
@@ -57,7 +57,7 @@ def _sizes(folder: Path, file: Mapping[str, Any], span: Bounds) -> Sizes:
     try:
         return _read(folder / file["name"].lstrip("/"), file["start_key"], file["end_key"], span)
     except Exception as error:  # noqa: BLE001 - it was compacted meanwhile, or only RocksDB can read it
-        log.debug("the index of %s is not read: %r", file["name"], error)
+        log.debug("could not read the index of %s: %r", file["name"], error)
         sizes: Counter[bytes] = Counter()
         for key in (file["start_key"], file["end_key"]):
             count_pair(sizes, key, file["size"] // 2)
@@ -65,7 +65,7 @@ def _sizes(folder: Path, file: Mapping[str, Any], span: Bounds) -> Sizes:
 
 
 def _read(path: Path, first: bytes, last: bytes, span: Bounds) -> Sizes:
-    from shardforge.storage.sst.reader import Table  # it loads pyarrow, which a node without files does not need
+    from shardforge.storage.sst.reader import Table  # loads pyarrow, which a node without files does not need
 
     table = Table(path)
     raw, stored = table.data_bytes()
@@ -92,7 +92,7 @@ def _read(path: Path, first: bytes, last: bytes, span: Bounds) -> Sizes:
 
 
 def _account_between(low: bytes, high: bytes, span: Bounds) -> bytes | None:
-    """The account of all of an engine's keys from one to the other; None if they may have several."""
+    """Return the account of all engine keys from `low` to `high`, or None if they may belong to several."""
     at = user_key_at(low)
     if at != user_key_at(high):
         return None

@@ -1,14 +1,17 @@
-"""Values of many megabytes in RocksDB: in pieces, each under a key of its own.
+"""Stores multi-megabyte values in RocksDB as pieces, each under its own key. A short *stub* replaces the value.
 
-    <key>                                a stub, which says how many pieces there are
-    \\xff \\x00 <key>                      the same stub: so all of them are found when the engine is opened
+    <key>                                the stub, which records the number of pieces
+    \\xff \\x00 <key>                      a copy of the stub, so that all stubs can be found when the engine opens
     \\xff \\x01 <key> <checksum> <number>  a piece
-    \\xff \\x02 <key>                      nothing: pieces were written ahead, and may never get a stub
+    \\xff \\x02 <key>                      an empty marker: pieces were written ahead, and may never get a stub
 
-rocksdict holds the interpreter while it copies a value or reads its block from a file, which takes 60 to 200 ms for 50
-MB. A piece takes less than a millisecond, and the caller yields between two. Pieces may be written ahead, while a value
-comes through the log in fragments. Their checksum is 0: it only names them. Invariant: a stub is written after its
-pieces, and in the batch that removes it they go too. So every state of the engine that has a stub has its pieces.
+rocksdict holds the GIL while it copies a value or reads its block from a file, which takes 60 to 200 ms for 50 MB. A
+piece takes less than a millisecond, and the caller yields between pieces. Pieces may be written ahead while a value is
+still arriving through the Raft log in fragments. Their checksum is then 0, which is harmless because it is used only in
+their keys.
+
+Invariant: a stub is written after its pieces, and the batch that deletes it also deletes them. So every engine state
+that has a stub also has its pieces.
 """
 
 from __future__ import annotations
@@ -29,62 +32,62 @@ STUBS_END: Final = _PIECES
 AHEAD: Final = b"\xff\x02"
 AHEAD_END: Final = b"\xff\x03"
 MARK: Final = bytes.fromhex("ffff6f3d9e5b4a7782d1a3c0")
-"""Every stub begins so, also those of `piece_files`. No row does: its first two bytes are the number of its layout."""
+"""The prefix of every stub, including those of `piece_files`. No row has it, as rows start with their layout number."""
 _MAGIC: Final = MARK + bytes.fromhex("5be4f916")
 _STUB: Final = struct.Struct(">16sIII")
 STUB_BYTES: Final = _STUB.size
-"""Most values are told from a stub by their length alone."""
+"""The length alone distinguishes most values from a stub."""
 _SUMMED_AT_ONCE: Final = 8
-"""Pieces."""
+"""Number of pieces to checksum in one step."""
 _NAME: Final = struct.Struct(">II")
 
 
 class Stub(NamedTuple):
-    """The stand-in for a large value."""
+    """The placeholder for a large value."""
 
     checksum: int
     size: int
     pieces: int
 
     def encoded(self) -> bytes:
-        """The stub as a value."""
+        """Encode the stub as an engine value."""
         return _STUB.pack(_MAGIC, *self)
 
     def keys(self, key: bytes) -> Iterator[bytes]:
-        """Where the pieces of the value of `key` are."""
+        """Iterate over the engine keys of the pieces of `key`'s value."""
         for number in range(self.pieces):
             yield _PIECES + key + _NAME.pack(self.checksum, number)
 
 
 def stub_of(value: bytes) -> Stub | None:
-    """The stub, if a value is that of a large value."""
+    """Decode a value as the stub of a large value, or return None if it is not one."""
     if len(value) != _STUB.size or not value.startswith(_MAGIC):
         return None
     return Stub(*_STUB.unpack(value)[1:])
 
 
 def is_stub(value: bytes | None) -> bool:
-    """Whether a value stands for a large one, or for a piece of a file."""
+    """Whether a value is a stub, either of a large value or of a piece of a file."""
     return value is not None and len(value) == STUB_BYTES and value.startswith(MARK)
 
 
 def owner(key: bytes) -> bytes:
-    """The key whose value a stub or a piece belongs to; any other key itself."""
+    """Return the key that a stub or piece belongs to. Any other key is returned unchanged."""
     return key[len(STUBS) :] if key.startswith((STUBS, _PIECES, AHEAD)) else key
 
 
 def key_of_piece(key: bytes) -> bytes:
-    """The key of the value that has a piece under this key."""
+    """Given a piece's key, return the key of its large value."""
     return key[len(_PIECES) : -_NAME.size]
 
 
 def pieces_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine's span with the pieces of the large values of a span."""
+    """Return the engine span that holds the pieces of the large values in a span."""
     return _PIECES + start, _PIECES + end
 
 
 def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
-    """The stub that a large value gets, in steps of which none takes long."""
+    """Compute the stub of a large value in short steps."""
     checksum = 0
     for number, start in enumerate(range(0, len(value), sliced.PIECE), 1):
         checksum = google_crc32c.extend(checksum, value[start : start + sliced.PIECE])
@@ -94,11 +97,11 @@ def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
 
 
 class MissingPieceError(Exception):
-    """A stub has no pieces: a file is damaged."""
+    """A piece that a stub refers to is missing or corrupt."""
 
 
 def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
-    """The value of `key`, in the state that a cursor shows. Raises MissingPieceError, and whatever RocksDB says."""
+    """Reassemble the value of `key` from a cursor's view. Raises MissingPieceError and RocksDB's errors."""
     takes_long()
     pieces: list[bytes] = []
     for at in stub.keys(key):
@@ -112,7 +115,7 @@ def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
 
 
 def resolved(cursor: Any, pairs: list[Pair], read_piece: Callable[[bytes], bytes]) -> list[Pair]:
-    """Pairs of the state that a cursor shows, with whole values. `read_piece` takes the stubs of `piece_files`."""
+    """Replace the stubs in pairs from a cursor's view by their values. `read_piece` reads stubs of `piece_files`."""
     found: list[Pair] = []
     for key, value in pairs:
         stub = stub_of(value)
@@ -124,16 +127,16 @@ def resolved(cursor: Any, pairs: list[Pair], read_piece: Callable[[bytes], bytes
 
 
 class LargeValues:
-    """The stubs of one engine."""
+    """Tracks the stubs of one engine."""
 
     def __init__(self, found: Iterable[Pair], ahead: Iterable[Pair], *, whole: bool = True) -> None:
-        """`found`: the pairs from `STUBS` on, up to the pieces. `ahead`: those from `AHEAD` on.
+        """Load the state from the pairs under `STUBS` (`found`) and under `AHEAD` (`ahead`).
 
-        `whole` is false where damage hides some of them. Then any value that is read may be a stub.
+        `whole` is false if corruption hides some of them. Any value that is read may then be a stub.
         """
         self._whole = whole
         self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
-        """The value that has been written ahead for a key; None where pieces may be missing."""
+        """The stub of the pieces written ahead for each key, or None if some pieces may be missing."""
         self._stubs: dict[bytes, Stub] = {}
         for key, value in found:
             stub = stub_of(value)
@@ -144,7 +147,7 @@ class LargeValues:
         return bool(self._stubs) or not self._whole
 
     def batch(self, writes: Sequence[Write], stubs: dict[int, Stub]) -> list[Write]:
-        """A batch with stubs in place of large values, by their places in it, and without what they replace."""
+        """Rewrite a batch to store `stubs` (by index) instead of large values, and to delete replaced pieces."""
         found: list[Write] = []
         large = {writes[place][0] for place in stubs}
         last = {key: stubs.get(place) for place, (key, _) in enumerate(writes) if key in large} if large else {}
@@ -166,7 +169,7 @@ class LargeValues:
         return found
 
     def piece_ahead(self, key: bytes, number: int, data: bytes) -> list[Write]:
-        """The writes of the next piece of a value that `key` is about to get; none if an earlier piece is missing."""
+        """Return the writes for the next piece of `key`'s future value, or none if an earlier piece is missing."""
         before = self.ahead.get(key) if number else Stub(0, 0, 0)
         if before is None or before.pieces != number or key in self._stubs:
             return []
@@ -174,14 +177,14 @@ class LargeValues:
         return [(AHEAD + key, b""), (_PIECES + key + _NAME.pack(0, number), data)]
 
     def stubs_ahead(self, writes: Sequence[Write]) -> Iterator[tuple[int, Stub]]:
-        """The places in a batch where the stub of what was written ahead stands for a value."""
+        """Iterate over the indexes in a batch whose value is the stub of pieces written ahead, with that stub."""
         for place, (key, value) in enumerate(writes):
             stub = self.ahead.get(key)
             if stub is not None and value == stub.encoded():
                 yield place, stub
 
     def end_ahead(self, key: bytes) -> tuple[bytes, bytes] | None:
-        """No more pieces come for a key. The engine's span of them, unless they have become its value."""
+        """Stop writing ahead for a key. Return the engine span of its pieces, unless they have become its value."""
         del self.ahead[key]
         stub = self._stubs.get(key)
         if stub is not None and not stub.checksum:
@@ -189,7 +192,7 @@ class LargeValues:
         return _PIECES + key + _NAME.pack(0, 0), _PIECES + key + _NAME.pack(1, 0)
 
     def forget(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-        """The engine's spans that have more of a span that is removed."""
+        """Drop the stubs in a deleted span, and return the related engine spans that must also be deleted."""
         for key in [key for key in self._stubs if start <= key < end]:
             del self._stubs[key]
         for key in [key for key in self.ahead if start <= key < end]:
@@ -198,6 +201,6 @@ class LargeValues:
 
 
 def pieces_of(key: bytes, value: bytes, stub: Stub) -> Iterator[Write]:
-    """The writes of a large value's pieces."""
+    """Iterate over the writes of a large value's pieces."""
     for start, at in zip(range(0, len(value), sliced.PIECE), stub.keys(key), strict=True):
         yield at, value[start : start + sliced.PIECE]

@@ -1,4 +1,4 @@
-"""The memory that all RocksDB engines of a node share."""
+"""Manages the memory that all RocksDB engines of a node share."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from shardforge.storage.rocksdb.engine import RocksEngine
 
 ROOMY: Final = 16
-"""While the disk has no room for them, memtables may take this many times their memory."""
+"""While the disk has no space for a flush, memtables may use this multiple of their normal budget."""
 
 
 class SharedMemory:
@@ -28,39 +28,40 @@ class SharedMemory:
         self.write_buffers = rocksdict.WriteBufferManager(write_buffer_size, False)
         self._engines: set[RocksEngine] = set()
         self._changing = Lock()
-        """Held while an engine is added, removed or looked for: shards are opened on threads."""
+        """Guards `_engines`, because shards are opened on threads."""
         self._crowded = write_buffer_size * 3 // 4
         self._relieving: RocksEngine | None = None
 
     def add(self, engine: RocksEngine) -> None:
-        """Count the engine's memtables."""
+        """Register an engine, so that its memtables are considered for flushing."""
         with self._changing:
             self._engines.add(engine)
 
     def remove(self, engine: RocksEngine) -> None:
-        """Count them no more."""
+        """Unregister an engine."""
         with self._changing:
             self._engines.discard(engine)
 
     def relieve(self) -> None:
-        """Near the limit, begin to flush the largest memtable of all.
+        """If memory use is near the limit, start to flush the largest memtable of all engines.
 
-        RocksDB itself flushes that of whoever writes next, however small, and again at every write.
+        RocksDB itself would flush whichever engine writes next, however small its memtable, and again on every write.
         """
         if self.write_buffers.get_usage() < self._crowded:
             return
-        with contextlib.suppress(EngineClosedError), self._changing:  # one that is being closed makes room by itself
+        # An engine that is closing frees its memory anyway.
+        with contextlib.suppress(EngineClosedError), self._changing:
             if self._relieving is not None and self._relieving.flushing:
-                return  # its memory is counted until it is written
+                return  # its memory counts until the flush finishes
             self._relieving = max(self._engines, key=lambda engine: engine.memtable_bytes())
             fits = self._relieving.can_flush()
-            # On a full disk, deletes stay in memory: a flush that fails would stop the engine.
+            # On a full disk, keep deletes in memory, because a failed flush would stop the engine.
             self.write_buffers.set_buffer_size(self.write_buffer_size * (1 if fits else ROOMY))
             if fits:
                 self._relieving.begin_flush()
 
     def statistics(self) -> dict[str, int]:
-        """Bytes in use, for metrics."""
+        """Return the bytes in use, for metrics."""
         return {
             "block_cache_bytes": self.cache.get_usage(),
             "block_cache_pinned_bytes": self.cache.get_pinned_usage(),

@@ -1,17 +1,17 @@
-"""Another process's RocksDB instance, opened as a secondary one: it reads the primary's files, and follows its log.
+"""Implements a *mirror*: a RocksDB secondary instance that reads another process's files and tails its WAL.
 
-Traps of a secondary instance, held by tests:
+Secondary instances have these pitfalls, which tests cover:
 
-- It reads the list of files first, and the logs second. A flush between the two removes a log whose end it has not
-  read, and it goes on with the next log. So a catch-up counts only if the list has stayed the same.
-- The primary may begin another list, and remove the old one later than a log. So a catch-up does not count either if
-  CURRENT was replaced, which happens before both.
-- After a flush it keeps its old memtable until the next log has a record, and `get` finds the old values there. Its
-  user can tell that by a key that every batch writes.
-- rocksdict makes the primary's folder if that is missing. So the instance reaches it through a symbolic link.
+- A secondary reads the manifest first and the WAL files second. A flush between the two can delete a WAL file that it
+  has not finished, and it then continues with the next one. So a catch-up is valid only if the manifest is unchanged.
+- The primary may start a new manifest, and delete the old one later than a WAL file. So a catch-up is also invalid if
+  CURRENT was replaced, which happens before either deletion.
+- After a flush, a secondary keeps its old memtable until the next WAL file has a record, and `get` finds stale values
+  there. The caller can detect that with a key that every batch writes.
+- rocksdict creates the primary's directory if it is missing. So the instance accesses it through a symbolic link.
 
-No test holds this race: if the primary removes files that the instance is just opening for the first time, the instance
-may keep some of them open until it is closed.
+One race is not covered by a test: if the primary deletes files that the instance is just opening for the first time,
+the instance may keep some of them open until it is closed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from shardforge.storage.rocksdb.reader import RocksReader
 
 
 class _FileList:
-    """The primary's list of files, which is the MANIFEST that CURRENT names. Its methods raise OSError."""
+    """Watches the primary's manifest, which is the MANIFEST file that CURRENT names. Its methods raise OSError."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -41,7 +41,7 @@ class _FileList:
         self._bytes = os.fstat(self._manifest).st_size
 
     def _open(self) -> tuple[int, int]:
-        current = os.open(self._current_name, os.O_RDONLY)  # it stays open, so no other file gets its inode
+        current = os.open(self._current_name, os.O_RDONLY)  # kept open, so that its inode is not reused
         try:
             return current, os.open(self._folder / os.read(current, 100).decode("ascii").strip(), os.O_RDONLY)
         except BaseException:
@@ -49,8 +49,8 @@ class _FileList:
             raise
 
     def has_stayed(self) -> bool:
-        """Whether the list is as it was at the last call."""
-        is_same = os.path.samestat(os.stat(self._current_name), os.fstat(self._current))  # noqa: PTH116 - it is hot
+        """Whether the manifest is unchanged since the last call."""
+        is_same = os.path.samestat(os.stat(self._current_name), os.fstat(self._current))  # noqa: PTH116 - hot path
         if not is_same:
             opened = self._open()
             self.close()
@@ -59,22 +59,25 @@ class _FileList:
         return is_same and self._bytes == before
 
     def close(self) -> None:
-        """Close its files."""
+        """Close the files."""
         os.close(self._current)
         os.close(self._manifest)
 
 
 class RocksMirror(RocksReader):
-    """A `MirrorEngine`. Each of its failures is a DamageError, after which its readers ask the shard's leader."""
+    """Implements `MirrorEngine`.
+
+    Every failure is a DamageError, after which readers fall back to the shard's leader.
+    """
 
     def __init__(self, primary: Path, scratch: Path, shared: SharedMemory) -> None:
-        """It keeps RocksDB's messages in a folder of its own below `scratch`. Blocks.
+        """Open the mirror, with RocksDB's log messages in a new directory under `scratch`. Blocks.
 
-        Raises DamageError, and StorageError 53000 if the process may not open all files.
+        Raises DamageError, and StorageError 53000 if the open-file limit does not allow opening all the files.
         """
         self._pool, self.files = shared.files, len(list(primary.glob("*.sst")))
         if not self._pool.try_take(self.files):
-            raise StorageError(f"the limit of open files has no room for a mirror of {self.files} files", "53000")
+            raise StorageError(f"the open-file limit is too low for a mirror of {self.files} files", "53000")
         try:
             with ExitStack() as undoing:
                 undoing.callback(lambda: self._pool.give_back(self.files))
@@ -95,7 +98,7 @@ class RocksMirror(RocksReader):
 
     @property
     def has_large_values(self) -> bool:
-        """It does not know, so it expects them."""
+        """Always True, because a mirror does not track large values."""
         return True
 
     def _failure(self, error: Exception, doing: str, database: object = None) -> StorageError:
@@ -103,7 +106,7 @@ class RocksMirror(RocksReader):
         return DamageError(self.damage.message)
 
     def catch_up(self) -> bool:
-        """Read what the primary has written since the last call. Return False if the list of files has changed."""
+        """Load the primary's writes since the last call. Return False if the manifest has changed."""
         self._cursors = []
         try:
             self._database.try_catch_up_with_primary()
@@ -117,16 +120,16 @@ class RocksMirror(RocksReader):
     def _count_files(self) -> None:
         files = len(self._database.live_files())
         if not self._pool.try_take(files - self.files):
-            raise OSError("the limit of open files has no room for its files")
+            raise OSError("the open-file limit is too low for its files")
         self.files = files
 
     def memory(self) -> int:
-        """Return the bytes of its memtables."""
+        """Return the size of the memtables in bytes."""
         return self._figure(PROPERTIES["memtable_bytes"])
 
     def close(self) -> None:
-        """Follow the primary no more. Memory and files are released when nobody refers to the mirror."""
+        """Stop following the primary. Memory and files are released when the last reference is dropped."""
         self._cursors = []
         self._pool.give_back(self.files)
         self._list.close()
-        shutil.rmtree(self._folder, ignore_errors=True)  # what stays is removed at the next start
+        shutil.rmtree(self._folder, ignore_errors=True)  # leftovers are removed at the next start

@@ -1,4 +1,4 @@
-"""Copies a batch into RocksDB's own form, and counts its bytes by account, in one pass over the keys."""
+"""Converts a batch into a RocksDB `WriteBatch`, and counts its bytes per account in the same pass."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from shardforge.storage.batches import Batch, Versions
 from shardforge.storage.tally import user_key_at
 
 _VERSION_BYTES: Final = 9
-"""A version's key is longer than the user's by its first byte and its suffix."""
+"""A version's key is longer than the user key by its prefix byte and its suffix."""
 
 
 @final
 class NativeBatch:
-    """RocksDB's copy of a batch."""
+    """A batch in RocksDB's native form."""
 
     def __init__(self, batch: Batch) -> None:
         self.writes: Any = rocksdict.WriteBatch(raw_mode=True)
         self.sizes: dict[bytes, int] = {}
-        """The bytes that each account gains. An account that only loses keys has 0."""
+        """The bytes added to each account. An account with only deletions has 0."""
         self.count = 0
-        """The number of its puts and removals."""
+        """The number of puts and deletions."""
         self._account = NOBODY
         self._size = 0
         put: Any = self.writes.put
@@ -52,7 +52,7 @@ class NativeBatch:
             self._count(account_of(key), size)
 
     def _count(self, account: bytes, size: int) -> None:
-        """Keys of one index mostly follow each other, so the sums are touched once for each run of them."""
+        """Count one write. Keys of one index are usually adjacent, so `sizes` is updated only once per run."""
         if account != self._account:
             self._end_run()
             self._account = account

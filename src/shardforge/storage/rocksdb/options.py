@@ -1,4 +1,4 @@
-"""How RocksDB's instances are set up, whole ones and those whose files are damaged, and how a lost MANIFEST is made."""
+"""Configures RocksDB instances, both intact and corrupt ones, and rebuilds a lost MANIFEST."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from shardforge.storage.sst.writer import table_options
 
 _MEGABYTE: Final = 1 << 20
 _NOT_FOR_DATA: Final = 10
-"""RocksDB takes this many off `max_open_files` for its other files."""
+"""RocksDB subtracts this from `max_open_files` for its non-data files."""
 _BACKGROUND_JOBS_MAX: Final = 2
 _INFO_LOGS_KEPT: Final = 2
 _MEMTABLES_MAX: Final = 4
-"""This many memtables may wait for their flush before RocksDB stops all writers.
+"""Number of memtables that may wait for a flush before RocksDB stalls all writers.
 
-More take no more memory: that is shared.
+A higher number uses no more memory, because the memtable budget is shared.
 """
 _ARENA_BLOCK_SIZE: Final = 64 << 10
-"""A shard of a few rows takes this much of the shared memory, where RocksDB's default is 1 MB."""
+"""The shared memory that a nearly empty shard uses. RocksDB's default is 1 MB."""
 _REMOVED_WINDOW: Final = 50_000
-"""A file with this many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
+"""A file is compacted immediately if this many consecutive keys are nearly all tombstones, which slow every scan."""
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_BYTES: Final = 64 << 10
-"""RocksDB then begins another. Opening a mirror holds the interpreter for a time that grows with the square of this."""
+"""RocksDB starts a new manifest at this size. Opening a mirror holds the GIL for a time that is quadratic in it."""
 _LOG_AHEAD: Final = 64 << 10
-"""The room that RocksDB reserves for its log at a time. With one column family, the limit has no other effect."""
+"""The space that RocksDB preallocates for its WAL at a time. With one column family, the limit has no other effect."""
 _NEVER: Final = 1 << 20
 
 PROPERTIES: Final = {
@@ -52,7 +52,7 @@ PROPERTIES: Final = {
     "background_errors": "rocksdb.background-errors",
     "snapshots": "rocksdb.num-snapshots",
 }
-"""The RocksDB properties that are metrics, by the metrics' names."""
+"""The RocksDB properties that are exported as metrics, by metric name."""
 
 
 def _compression(name: Compression) -> Any:
@@ -76,10 +76,10 @@ def _reading_options(shared: SharedMemory) -> rocksdict.Options:
 
 
 def mirror_options(shared: SharedMemory) -> rocksdict.Options:
-    """The options of a secondary instance."""
+    """Return the options of a secondary instance."""
     options = _reading_options(shared)
-    options.set_max_open_files(-1)  # the primary removes files without asking
-    options.set_max_file_opening_threads(1)  # or each catch-up starts fifteen threads
+    options.set_max_open_files(-1)  # the primary may delete files at any time
+    options.set_max_file_opening_threads(1)  # otherwise each catch-up starts fifteen threads
     return options
 
 
@@ -92,9 +92,10 @@ def options_of(
     *,
     damaged: bool,
 ) -> rocksdict.Options:
-    """The options of one shard's instance.
+    """Return the options of one shard's instance.
 
-    `damaged`: it opens though files cannot be read, which fails when they are asked for, and it rewrites none.
+    With `damaged`, the instance opens despite unreadable files, fails only when they are accessed, and runs no
+    compactions.
     """
     options = _reading_options(shared)
     options.create_if_missing(True)
@@ -109,15 +110,15 @@ def options_of(
     options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
     options.set_max_manifest_file_size(_MANIFEST_BYTES)
     options.set_manifest_preallocation_size(2 * _MANIFEST_BYTES)
-    # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rocksdb.waits`.
+    # RocksDB's own write stalls hold the GIL, and make every flush wait for a compaction; see `rocksdb.waits`.
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_open_files(open_files + _NOT_FOR_DATA)
-    options.set_table_cache_num_shard_bits(1)  # in the default 64 parts, a file is closed when five fall into one
+    options.set_table_cache_num_shard_bits(1)  # with the default 64 parts, five files in one cause an eviction
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
-    options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
+    options.set_avoid_unnecessary_blocking_io(True)  # otherwise the last reader deletes old files on the event loop
     options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)
     options.set_paranoid_checks(not damaged)
     options.set_disable_auto_compactions(damaged)
@@ -125,9 +126,9 @@ def options_of(
 
 
 def make_manifest(folder: Path) -> list[str]:
-    """Make a database of the data files in a folder; the names of those that it lacks, as they are damaged.
+    """Rebuild a database from the data files in a directory. Return the names of those omitted as corrupt.
 
-    Raises whatever RocksDB says.
+    Raises RocksDB's errors unchanged.
     """
     remove_logs(folder)
     before = {file.name for file in matching(OS_FILES, folder, "*.sst")}
@@ -138,25 +139,25 @@ def make_manifest(folder: Path) -> list[str]:
 
 
 def read_only(folder: Path) -> closing[rocksdict.Rdict]:
-    """Open a database that nobody writes to. With a limit of open files, RocksDB does not open them all at once."""
+    """Open a database that has no writer. The open-file limit keeps RocksDB from opening all its files up front."""
     options = rocksdict.Options(raw_mode=True)
     options.set_max_open_files(32)
     return closing(rocksdict.Rdict(str(folder), options, {"default": options}, rocksdict.AccessType.read_only()))
 
 
 def files_of(folder: Path) -> list[tuple[Path, bytes, bytes]]:
-    """The data files of a database that nobody writes to, with the first and the last key of each."""
+    """Return the data files of a database that has no writer, each with its first and last key."""
     with read_only(folder) as database:
         return live_files(database, folder)
 
 
 def live_files(database: rocksdict.Rdict, folder: Path) -> list[tuple[Path, bytes, bytes]]:
-    """The same of a database that is open."""
+    """Like `files_of`, for an open database."""
     return [(folder / file["name"].lstrip("/"), file["start_key"], file["end_key"]) for file in database.live_files()]
 
 
 def until(end: bytes) -> rocksdict.ReadOptions:
-    """Options of an iterator that need not look at or past `end`."""
+    """Return the options for an iterator with the exclusive upper bound `end`."""
     options = rocksdict.ReadOptions()
     options.set_iterate_upper_bound(end)
     return options

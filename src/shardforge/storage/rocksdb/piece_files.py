@@ -1,12 +1,13 @@
-"""The pieces of sorted files that are not linked yet, kept beside RocksDB's files and not in them.
+"""Stores the pieces of sorted files that are not linked yet in separate files, rather than inside RocksDB.
 
-    f <name> <number>     in RocksDB: a stub, which says where the piece is
-    000007.pieces         the pieces of one sorted file, one after the other
+    f <name> <number>     in RocksDB: a stub that records the piece's location
+    000007.pieces         the pieces of one sorted file, concatenated
 
-To readers the pieces are ordinary values. But they fill no memtable, no compaction rewrites them, and once they are
-complete their file is the sorted file itself, which is linked without a copy.
-Invariant: a piece is durable before its stub is written. A file is removed only when neither the flushed state nor a
-snapshot has a stub of it.
+To readers, the pieces look like normal values. But they do not fill memtables, and compactions do not rewrite them.
+Once all pieces have arrived, their file is the sorted file itself, so it can be linked without copying.
+
+Invariant: a piece is durable before its stub is written. A file is deleted only when neither the flushed state nor any
+snapshot has a stub that refers to it.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ from shardforge.storage.rocksdb.large_values import MARK, MissingPieceError, is_
 
 PIECES: Final = b"f"
 PIECES_END: Final = b"g"
-"""The engine's span of pieces; see `mvcc`."""
+"""The engine span of the pieces; see `mvcc`."""
 SIZE_MIN: Final = 64 << 10
-"""A file whose first piece is smaller stays in RocksDB."""
+"""A file whose first piece is smaller than this is stored inside RocksDB."""
 _SUFFIX: Final = ".pieces"
 _NUMBER_BYTES: Final = 4
 _OFFSET_MAX: Final = 1 << 30
-"""No offset may read as the end of a large value's mark."""
+"""Offsets stay below this, so that none can be mistaken for the end of a large value's magic bytes."""
 _STUB: Final = struct.Struct(f">{len(MARK)}sIIII")
 
 
 class Place(NamedTuple):
-    """Where a piece is."""
+    """The location of a piece."""
 
     offset: int
     size: int
@@ -48,7 +49,7 @@ class Place(NamedTuple):
 
 
 def place_of(value: bytes | None) -> Place | None:
-    """The place that a value names, if it is the stub of a piece."""
+    """Decode a value as the location of a piece, or return None if it is not the stub of a piece."""
     if value is None or not is_stub(value) or stub_of(value) is not None:
         return None
     return Place(*_STUB.unpack(value)[1:])
@@ -59,15 +60,15 @@ def _path(folder: Path, file: int) -> Path:
 
 
 class PieceReader:
-    """Reads pieces. While it is referenced, every file stays that had a stub when it was handed out."""
+    """Reads pieces. While it is referenced, no file is deleted that had a stub when this reader was obtained."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.later: PieceReader | None = None
-        """Kept alive with this one: whoever has this reader may also need files that are given up later."""
+        """The next reader, kept alive by this one, whose holder may also need files that become unused later."""
 
     def read(self, stub: bytes) -> bytes:
-        """The piece that a stub stands for. Raises MissingPieceError, OSError."""
+        """Read the piece that a stub refers to. Raises MissingPieceError and OSError."""
         place = place_of(stub)
         assert place is not None, "it is the stub of a piece"
         path = _path(self._folder, place.file)
@@ -81,7 +82,7 @@ class PieceReader:
 
 
 class PieceFiles:
-    """The files of pieces in one engine's folder. One thread at a time writes; any may flush."""
+    """Manages the piece files in one engine's directory. One thread at a time may write, and any thread may flush."""
 
     def __init__(self, folder: Path) -> None:
         self.reader = PieceReader(folder)
@@ -93,11 +94,14 @@ class PieceFiles:
         self._writing: set[int] = set()
         """The files with a piece whose stub is not written yet."""
         self._next: dict[bytes, tuple[int, int]] = {}
-        """The path and size of each file, by the key that its next piece will have."""
+        """The number and current size of each file, by the key of its next piece."""
         self._given_up: list[tuple[weakref.ref[PieceReader], set[int]]] = []
 
     def kept(self, key: bytes, data: bytes) -> bytes:
-        """Store a piece durably; returns the value for RocksDB. Call `written` afterwards. Raises OSError."""
+        """Store a piece durably, and return the value to write to RocksDB. Call `written` afterwards.
+
+        Raises OSError.
+        """
         with self._lock:
             file, offset = self._next.pop(key, (0, 0))
             if not file and len(data) < SIZE_MIN:
@@ -122,12 +126,12 @@ class PieceFiles:
         return _STUB.pack(MARK, offset, len(data), file, crc32c(data))
 
     def written(self) -> None:
-        """The stubs of the pieces that were `kept` are in RocksDB now, or never will be."""
+        """Record that the stubs returned by `kept` are now in RocksDB, or never will be."""
         with self._lock:
             self._writing.clear()
 
     def whole_file(self, values: Sequence[bytes | None]) -> Path | None:
-        """The file that consists of exactly these pieces, if one does. Nothing is added to it any more."""
+        """Return the file that consists of exactly these pieces, if there is one. Nothing more is appended to it."""
         places, end = [place_of(value) for value in values], 0
         first = places[0]
         for place in places:
@@ -144,7 +148,7 @@ class PieceFiles:
         self._next = {key: found for key, found in list(self._next.items()) if found[0] not in files}
 
     def unused(self, stubs: Callable[[], Iterable[Pair]]) -> set[int]:
-        """The files without a stub among the engine's present pieces. Call `remove` after the next flush."""
+        """Return the files that no current stub refers to. Pass them to `remove` after the next flush."""
         with self._lock:
             if not self._known:
                 return set()
@@ -154,7 +158,7 @@ class PieceFiles:
             return found
 
     def remove(self, unused: set[int]) -> None:
-        """Remove files now, or behind a later flush if snapshots still read them. Raises OSError."""
+        """Delete files now, or after a later flush if snapshots can still read them. Raises OSError."""
         with self._lock:
             if unused & self._known:
                 self._given_up.append((weakref.ref(self.reader), unused & self._known))
@@ -168,10 +172,10 @@ class PieceFiles:
                 _path(self._folder, file).unlink(missing_ok=True)
 
     def link_into(self, folder: Path) -> None:
-        """Give all files second names in a checkpoint's folder, durably. Raises OSError."""
+        """Durably hard-link all piece files into a checkpoint's directory. Raises OSError."""
         found = matching(self._files, self._folder, f"*{_SUFFIX}")
         for path in found:
-            with suppress(FileNotFoundError):  # it was given up before the checkpoint
+            with suppress(FileNotFoundError):  # it was already unused before the checkpoint
                 os.link(path, folder / path.name)
         if found:
             self._files.sync_folder(folder)

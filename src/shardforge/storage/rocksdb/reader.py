@@ -1,17 +1,23 @@
-"""Reads a RocksDB instance. An engine and a mirror both do it in this way.
+"""Implements reads from a RocksDB instance, for both engines and mirrors.
 
-Traps of rocksdict 0.3.29, held by tests. Its item iterators end silently at a damaged block: so whenever
-one ends by itself, rather than at a key past the span, a plain iterator is asked for its status before
-"no more" is believed. Its snapshots' iterators show later writes: so a snapshot is an open iterator.
+rocksdict 0.3.29 has these pitfalls, which tests cover:
 
-Measured (100-byte values, one core): get 2.4 us in the memtable and 4 us in an SST, snapshot 0.4 us, scan 2 million
-pairs/s in chunks, a four-key batch 3.9 us; multi-get saves at most 1 us a key over single gets. `first`, over 500,000
-keys, 9.4 us with an iterator of its own and 5.0 with one that is kept: from one write to the next, as it shows an
-earlier state, and not for long after a flush, as it pins memory. Iterators are told where their span ends: otherwise
-one that finds nothing there walks on through whatever was deleted behind it (a dropped table of 2,000 rows: 1.7 ms
-instead of 2.4 us, at each look for a new key). Not backwards: this rocksdict takes a lower bound for an upper one. A
-kept iterator cannot be told; it gives up after a few removed keys. It does not count those under a removed span, which
-it walks through where they are in the same memtable: so none is used between `delete_span` and the end of a flush.
+- Its item iterators end silently at a corrupt block. So whenever one ends by itself, rather than at a key past the
+  span, the end is confirmed by checking the status of a plain iterator.
+- Iterators over its snapshots see later writes. So a snapshot here is an open iterator.
+- It treats a lower bound as an upper bound, so reverse iterators cannot be bounded.
+
+Forward iterators are given the end of their span. Otherwise one that finds nothing there would step over all the
+tombstones that follow (after dropping a table of 2,000 rows: 1.7 ms instead of 2.4 us for each lookup of a new key).
+
+Iterators are also pooled. A pooled iterator is dropped at the next write, because it shows an earlier state, and soon
+after a flush, because it pins memory. It cannot have a bound, so it gives up after a few tombstones. It does not count
+keys under a range tombstone, and steps through them if they are in the same memtable. So the pool is not used between
+`delete_span` and the end of the next flush.
+
+Measured with 100-byte values on one core: get takes 2.4 us in the memtable and 4 us in an SST, a snapshot 0.4 us, and a
+four-key batch 3.9 us. A chunked scan reads 2 million pairs/s. Multi-get saves at most 1 us per key over single gets.
+Over 500,000 keys, `first` takes 9.4 us with a new iterator and 5.0 us with a pooled one.
 """
 
 from __future__ import annotations
@@ -45,7 +51,7 @@ from shardforge.storage.rocksdb.sparse import SparseScans
 from shardforge.storage.rocksdb.walk import RocksWalk
 
 _REMOVED_MAX: Final = 16
-"""A kept iterator walks over this many removed keys: more cost as much as another iterator."""
+"""A pooled iterator gives up after this many tombstones, since more would cost as much as a new iterator."""
 
 
 def closed_get(_: bytes | list[bytes]) -> Any:
@@ -53,23 +59,26 @@ def closed_get(_: bytes | list[bytes]) -> Any:
 
 
 class RocksReader:
-    """The reading half of one instance."""
+    """The read methods of one RocksDB instance."""
 
     def __init__(self, path: Path, database: rocksdict.Rdict) -> None:
         self.path = path
         self.damage: DamageError | None = None
-        """The first damage that anybody met here."""
+        """The first corruption that any reader has detected."""
         self._database = database
-        self._get: Any = database.get  # one attribute look-up less on the hottest call
+        self._get: Any = database.get  # saves an attribute lookup on the hottest call
         self._brief = rocksdict.ReadOptions()
         self._brief.set_max_skippable_internal_keys(_REMOVED_MAX)
         self._cursors: list[Any] = []
-        """Iterators over the present state for `first` and `walk`, which put them back. A write leaves the list to
-        whoever has it and begins another: so one of an older state never comes back, whatever thread has it."""
+        """The pool of iterators over the current state, for `first` and `walk`.
+
+        A write replaces the list with a new one. Borrowers return iterators to the list that they came from, so a stale
+        iterator never re-enters the pool, whichever thread has it.
+        """
         self._is_writing = False
-        """Whether a write is under way. Other threads may see it already, but not through a kept iterator."""
+        """Whether a write is in progress. Other threads may already see it, but pooled iterators would not."""
         self._cleared = 0
-        """How many spans were removed, and how many of them before the last flush began."""
+        """The number of range deletions (`_cleared`), and how many of them preceded the last flush (`_flushed`)."""
         self._flushed = 0
         self._retired = False
         self._large = LargeValues((), (), whole=False)
@@ -77,25 +86,25 @@ class RocksReader:
 
     @property
     def has_large_values(self) -> bool:
-        """Whether a value may lie in pieces."""
+        """Whether any value may be stored in pieces."""
         return bool(self._large)
 
     def _failure(self, error: Exception, doing: str, database: Any = None) -> StorageError:
-        """The error to raise. `database`: the one that failed, where another may have taken its place since."""
+        """Return the error to raise. `database` is the instance that failed, if it may have been replaced since."""
         found = failure(error, doing)
         replaced = database is not None and database is not self._database
         if replaced and isinstance(found, EngineClosedError):
-            return DamageError("data was damaged, and has been made anew since")
+            return DamageError("data was corrupt, and has since been rebuilt")
         if is_cancelled(error) and self._get is not closed_get:
-            return no_space()  # it was retired meanwhile, and this is what a retired engine says
+            return no_space()  # it was retired meanwhile, and retired engines raise this
         if self.damage is None and isinstance(found, DamageError) and not replaced:
-            if self._retired:  # it cannot open its files any more
+            if self._retired:  # it can no longer open its files
                 return EngineClosedError()
-            self.damage = DamageError(found.message)  # one that is raised holds iterators, and with them the files
+            self.damage = DamageError(found.message)  # a raised error would keep iterators and files alive
         return found
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
+        """Return the value stored under exactly `key`, or None."""
         try:
             value: bytes | None = self._get(key)
         except EngineClosedError:
@@ -106,13 +115,13 @@ class RocksReader:
         return self.snapshot(yields=False).get(key) if large else value
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span."""
+        """Return the first pair in the span."""
         found = self.first_stub(start, end)
         large = found is not None and len(found[1]) == STUB_BYTES and is_stub(found[1])
         return self.snapshot(yields=False).first(start, end) if large else found
 
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
-        """Like `first`, but with the stub of a large value."""
+        """Like `first`, but return the stub of a large value."""
         if self._cleared != self._flushed:
             return self._first_until(start, end)
         cursors = self._cursors
@@ -126,7 +135,7 @@ class RocksReader:
         else:
             try:
                 cursor.status()
-            except Exception:  # noqa: BLE001 - it gave up, or the other one will say what is wrong
+            except Exception:  # noqa: BLE001 - it gave up, or the bounded iterator will report the error
                 return self._first_until(start, end)
         cursors.append(cursor)
         return found
@@ -145,7 +154,10 @@ class RocksReader:
         return self.pair_below(cursor, end)
 
     def pair_below(self, cursor: Any, end: bytes, database: Any = None) -> Pair | None:
-        """The pair that a cursor is at, unless it is past the span. `database`: the cursor's, if it is an old one."""
+        """Return the cursor's current pair, or None if it is past `end`.
+
+        `database` is the cursor's, if it may be old.
+        """
         if not cursor.valid():
             self.check(cursor, database)
             return None
@@ -153,7 +165,7 @@ class RocksReader:
         return (key, cursor.value()) if key < end else None
 
     def check(self, cursor: Any, database: Any = None) -> None:
-        """Raise unless a cursor that has ended found all that there is. `database`: as above."""
+        """Raise if a cursor ended because of an error. `database` is as in `pair_below`."""
         try:
             cursor.status()
         except Exception as error:
@@ -162,11 +174,11 @@ class RocksReader:
             raise self._failure(error, "read data", database) from error
 
     def whole(self, cursor: Any, pairs: list[Pair], database: Any, files: PieceReader, *, yields: bool) -> list[Pair]:
-        """Pairs of the state that a cursor shows, with large values in place of their stubs."""
+        """Replace the stubs in pairs from a cursor's view by their large values."""
         try:
             return resolved(cursor, pairs, files.read) if yields else unbroken(resolved, cursor, pairs, files.read)
         except MissingPieceError as missing:
-            found = DamageError(f"data is damaged: {missing}")
+            found = DamageError(f"data is corrupt: {missing}")
             if database is self._database:
                 self.damage = self.damage or DamageError(found.message)
             raise found from missing
@@ -176,14 +188,14 @@ class RocksReader:
             raise self._failure(error, "read data", database) from error
 
     def iterator(self, options: rocksdict.ReadOptions | None = None, database: Any = None) -> Any:
-        """A cursor of rocksdict. `database`: as above."""
+        """Open a rocksdict cursor. `database` is as in `pair_below`."""
         try:
             return (database or self._database).iter(options)
         except Exception as error:
             raise self._failure(error, "read data", database) from error
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it; the state at this call."""
+        """Iterate over the span's pairs in forward or reverse key order, as of the time of this call."""
         scan = self.snapshot(yields=False).scan if self._may_have_stubs(start, end) else self.scan_stubs
         return scan(start, end, reverse=reverse)
 
@@ -191,7 +203,7 @@ class RocksReader:
         return self.has_large_values or (start < PIECES_END and end > PIECES)
 
     def scan_stubs(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """Like `scan`, but with the stubs of large values."""
+        """Like `scan`, but return the stubs of large values."""
         database = self._database
         try:
             if reverse:
@@ -201,18 +213,18 @@ class RocksReader:
             raise self._failure(error, "read data") from error
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """Scan a span in which many keys were removed. It yields, so the writes of others may show."""
+        """Scan a span with many tombstones. This may yield, so concurrent writes may be visible."""
         scans = SparseScans(self.iterator, self.check)
         return scans.backwards(start, end) if reverse else scans.forwards(start, end)
 
     def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
-        """All keys of the spans, if they are found at once."""
-        if self._cleared != self._flushed or self.has_large_values:  # no iterator gives up, or a stub hides the size
+        """Return all keys in the spans if that is quick, and None otherwise."""
+        if self._cleared != self._flushed or self.has_large_values:  # iterators would not give up, or stubs hide sizes
             return None
         return SparseScans(self.iterator, self.check).few_keys(spans, count_max)
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """The keys of the span, in order, without reading their values; the state at this call."""
+        """Iterate over the span's keys in order, as of the time of this call, without reading their values."""
         database = self._database
         try:
             found = database.keys(from_key=start, read_opt=until(end))
@@ -221,7 +233,7 @@ class RocksReader:
             raise self._failure(error, "read data") from error
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, `size` at a time; the state at this call."""
+        """Iterate over the span's pairs in key order, `size` at a time, as of the time of this call."""
         if self._may_have_stubs(start, end):
             return iter(partial(some, self.snapshot(yields=False).scan(start, end), size), [])
         database = self._database
@@ -231,7 +243,7 @@ class RocksReader:
             raise self._failure(error, "read data") from error
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values under `keys`, in their order."""
+        """Return the values stored under `keys`, in order."""
         if not keys:
             return []
         try:
@@ -243,23 +255,23 @@ class RocksReader:
         return [self.get(key) if is_stub(value) else value for key, value in zip(keys, values, strict=True)]
 
     def snapshot(self, *, yields: bool = True) -> RocksSnapshot:
-        """The present state.
+        """Take a snapshot of the current state.
 
-        Without `yields` it never yields, for callers who need that nothing happens meanwhile.
+        If `yields` is false, reading it never yields, for callers that need nothing else to run meanwhile.
         """
-        pieces = self._pieces.reader  # before the state: no file of that is removed from now on
+        pieces = self._pieces.reader  # pin the piece files before opening the iterator
         return RocksSnapshot(self.iterator(), self, self._database, pieces, yields=yields)
 
     def walk(self, end: bytes, *, thorough: bool = False) -> RocksWalk:
-        """Return a walk over the present state, for keys below `end` at least. A `thorough` one never gives up."""
+        """Open an iterator on the current state, for keys below `end` at least. A `thorough` one never gives up."""
         kept = self._cursors
         if thorough or self._cleared != self._flushed:
-            bound = None if self.has_large_values else end  # the pieces of large values lie behind every span
+            bound = None if self.has_large_values else end  # the pieces of large values sort after every span
             return RocksWalk(self, self.iterator(until(end) if bound else None), kept, bound, False)
         return RocksWalk(self, self._brief_cursor(kept), kept, None, True)
 
     def note_lost_time(self, seconds: float) -> None:
-        """A scan has lost time among removed keys. Only the engine that writes can do something about it."""
+        """Record time that a scan spent skipping tombstones. Only a writable engine can act on this."""
 
     def _figure(self, name: str) -> int:
         try:

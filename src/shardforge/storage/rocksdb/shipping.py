@@ -1,8 +1,9 @@
-"""A RocksDB instance as a set of files (`storage.file_sets`): a checkpoint at the sender, a new folder at the receiver.
+"""Transfers a RocksDB instance as files (`storage.file_sets`), from a checkpoint at the sender to a new directory.
 
-Invariant: no engine comes of damaged files. The receiver compares the checksum of every block that it has written, and
-of every piece in a file of pieces. It also sees that the MANIFEST names exactly the tables that came.
-A table that is linked from another process of the machine is not read. It is the file that the machine had before.
+Invariant: no engine is ever built from corrupt files. The receiver verifies the checksum of every block that it has
+written, and of every piece in a piece file. It also verifies that the MANIFEST lists exactly the SST files received. An
+SST file that is hard-linked from another process on the machine is not verified, because the machine already had that
+same file.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END
 
 ROCKSDB: Final = "rocksdb"
 _NAME: Final = re.compile(r"[0-9]+\.(sst|pieces)|MANIFEST-[0-9]+|CURRENT")
-"""The files that make up a state. The receiver has options of its own, and RocksDB's logs never count."""
+"""Matches the files that make up a state. The receiver has its own options, and RocksDB's logs are never needed."""
 
 
 class RocksExport:
-    """A checkpoint, which takes no room until the engine has compacted its files."""
+    """An exported checkpoint. It takes no extra space until the engine compacts its files."""
 
     def __init__(self, engine: Engine, folder: Path) -> None:
         """Raises StorageError, OSError."""
@@ -42,7 +43,7 @@ class RocksExport:
             raise
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Up to `size` bytes of a listed file. Raises OSError."""
+        """Read up to `size` bytes of a listed file. Raises OSError."""
         return OS_FILES.read(self._folder / name, offset, size)
 
     def close(self) -> None:
@@ -51,7 +52,7 @@ class RocksExport:
 
 
 class RocksImport:
-    """A folder that becomes a staged engine's."""
+    """Receives files into a directory, which then becomes a staged engine."""
 
     def __init__(self, folder: Path, open_engine: Callable[[Path], Engine]) -> None:
         self._folder = folder
@@ -63,9 +64,9 @@ class RocksImport:
         self._dropped = False
 
     def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
-        """Make the folder, link the tables that lie at `place`, and return the other files if the disk has room."""
+        """Create the directory, hard-link SST files from `place`, and return the other files if they fit on disk."""
         if not all(_NAME.fullmatch(file.name) for file in files):
-            raise DamageError("another node has listed a file that no engine has")
+            raise DamageError("another node has listed a file that is not an engine file")
         self._tables = {file.name for file in files if file.name.endswith(".sst")}
         with self._lock:
             if self._dropped:
@@ -81,12 +82,12 @@ class RocksImport:
             return False
         try:
             self._files.link(place / file.name, self._folder / file.name)
-        except OSError:  # the folders may lie on different disks
+        except OSError:  # the directories may be on different disks
             return False
         return True
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
-        """Add the next bytes of a file. After its last ones, make it durable and check it."""
+        """Append the next bytes of a file. Once the file is complete, make it durable and verify it."""
         files, path, is_last = self._files, self._folder / file.name, offset + len(data) == file.size
         with self._lock:
             descriptor = files.open(path, create=not offset)
@@ -107,12 +108,12 @@ class RocksImport:
             try:
                 named = {path.name for path, _, _ in files_of(self._folder)}
             except Exception as error:
-                raise DamageError(f"the files of another node cannot be opened: {error}") from error
+                raise DamageError(f"the files received from another node cannot be opened: {error}") from error
             if named != self._tables:
-                raise DamageError("the MANIFEST of another node does not name its files")
+                raise DamageError("the MANIFEST received from another node does not match its files")
             engine = self._engine = self._open_engine(self._folder)
             for _ in engine.scan(PIECES, PIECES_END):
-                pass  # reading a piece compares its checksum
+                pass  # reading a piece verifies its checksum
             return engine
 
     def drop(self) -> None:
@@ -125,9 +126,9 @@ class RocksImport:
 
 
 def _check_table(path: Path) -> None:
-    from shardforge.storage.sst.reader import Table  # it loads pyarrow, which takes a moment
+    from shardforge.storage.sst.reader import Table  # loads pyarrow, which is slow
 
     try:
         Table(path).check()
-    except Exception as error:  # damaged places and lengths fail in many ways
-        raise DamageError(f"the file {path.name} of another node is damaged, or has an unknown form") from error
+    except Exception as error:  # corrupt offsets and lengths fail in many ways
+        raise DamageError(f"the file {path.name} from another node is corrupt, or has an unknown format") from error

@@ -1,6 +1,6 @@
-"""Where in the key space the bytes of a RocksDB instance lie, from its list of files and their indexes.
+"""Estimates how a RocksDB instance's bytes are distributed over the key space, from its file list and file indexes.
 
-No pair is read but one in each of a few hundred slices, which tells whether anything still counts there.
+The only pairs read are one in each of a few hundred slices, to check whether that slice still has live data.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.storage.sst.writer import BLOCK_SIZE
 
 SLICES: Final = 512
 BYTES_MIN: Final = 8 * BLOCK_SIZE
-"""Files that are smaller together have too few blocks to tell where their bytes are."""
+"""If the files total less than this, they have too few blocks for a useful distribution."""
 _SKIPPED_MAX: Final = 10_000
 
 
@@ -27,20 +27,20 @@ log = logging.getLogger("shardforge.storage")
 
 
 class FileSizes:
-    """The files of an instance at one moment."""
+    """A point-in-time list of an instance's files."""
 
     def __init__(self, folder: Path, files: Sequence[Mapping[str, Any]], iterator: Callable[[Any], Any]) -> None:
-        """`files`: as rocksdict lists them. `iterator` makes a cursor with some options."""
+        """`files` is the file list from rocksdict. `iterator` opens a cursor with the given options."""
         self._folder = folder
         self._files = files
         self._iterator = iterator
 
     def listed(self) -> list[DataFile]:
-        """All files."""
+        """Return all files."""
         return [DataFile(one["start_key"], one["end_key"], one["size"], one["num_deletions"]) for one in self._files]
 
     def share_before(self, key: bytes) -> float:
-        """The part of all bytes that has smaller keys. A file that has larger keys as well counts for a half."""
+        """Return the fraction of all bytes that has smaller keys. A file that straddles `key` counts as half."""
         before = total = 0
         for file in self._files:
             total += 2 * file["size"]
@@ -48,12 +48,12 @@ class FileSizes:
         return before / (total or 1)
 
     def dead_spans(self) -> list[Bounds]:
-        """The spans of files in which no key counts any more."""
+        """Return the spans of files that contain no live key."""
         spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._files})
         return [span for span in spans if self._first_key(*span) is None]
 
     def removals(self) -> Removals:
-        """Read the marks that removals have left in the files. They stay there until the space has come back."""
+        """Read the tombstone metadata of the files. Tombstones remain until their space has been reclaimed."""
         files = [file for file in self._files if file["num_deletions"]]
         if not files or sum(file["size"] for file in self._files) < BYTES_MIN:
             return Removals([], 0, (b"", b""))
@@ -67,11 +67,11 @@ class FileSizes:
         try:
             return Table(self._folder / file["name"].lstrip("/")).removed()
         except Exception as error:  # noqa: BLE001 - as in `_blocks`
-            log.debug("the emptied spans of %s are not read: %r", file["name"], error)
+            log.debug("could not read the range tombstones of %s: %r", file["name"], error)
             return []
 
     def bytes_of(self, spans: Sequence[Bounds]) -> list[int]:
-        """The bytes of the blocks that end in each span, whether their keys still count or not."""
+        """Return the total size of the blocks that end in each span, whether or not their keys are live."""
         if sum(file["size"] for file in self._files) < BYTES_MIN:
             return [0] * len(spans)
         large = self._bytes_of([pieces_span(start, end) for start, end in spans])
@@ -92,7 +92,7 @@ class FileSizes:
         return sizes
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """Keys of a span in order, each with the bytes from it to the next; None where the files hold little."""
+        """Return a span's keys in order, each with the bytes up to the next, or None if the files are too small."""
         step = sum(file["size"] for file in self._files) // SLICES
         if step * SLICES < BYTES_MIN:
             return None
@@ -100,7 +100,7 @@ class FileSizes:
         return sorted([*self._slices(start, end, step), *large])
 
     def _slices(self, start: bytes, end: bytes, step: int) -> Iterator[tuple[bytes, int]]:
-        """The first key and the bytes of each slice in which something counts."""
+        """Iterate over the first key and the size of each slice that has live data."""
         files = [file for file in self._files if file["start_key"] < end and start <= file["end_key"]]
         blocks = sorted(block for file in files for block in self._blocks(file, start, end, step))
         size = 0
@@ -113,24 +113,25 @@ class FileSizes:
                 start, size = behind, 0
 
     def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes, whole_max: int) -> list[tuple[bytes, int]]:
-        """A key at the end of each block that may have keys of the span, and the block's bytes.
+        """Return a key at the end of each block that may overlap the span, with the block's size.
 
-        A file inside the span counts as one block, up to `whole_max` bytes. A large shard has millions of real ones.
+        A file that lies inside the span counts as one block if it has at most `whole_max` bytes, because a large shard
+        has millions of real blocks.
         """
         if file["size"] <= whole_max and start <= file["start_key"] and file["end_key"] < end:
             return [(file["end_key"], file["size"])]
         from shardforge.storage.sst.reader import (
-            Table,  # it loads pyarrow, which a node with small shards does not need
+            Table,  # loads pyarrow, which a node with small shards does not need
         )
 
         try:
             return Table(self._folder / file["name"].lstrip("/")).block_sizes(start, end)
         except Exception as error:  # noqa: BLE001 - it was compacted meanwhile, or only RocksDB can read it
-            log.debug("the index of %s is not read: %r", file["name"], error)
+            log.debug("could not read the index of %s: %r", file["name"], error)
             return [(max(start, file["start_key"]), file["size"] // 2), (file["end_key"], file["size"] // 2)]
 
     def _first_key(self, start: bytes, end: bytes) -> bytes | None:
-        """The first key of a span. None also where very many removed keys come before it, which take long to pass."""
+        """Return the first key in a span. Return None if there is none, or if too many tombstones precede it."""
         options = until(end)
         options.set_max_skippable_internal_keys(_SKIPPED_MAX)
         cursor = self._iterator(options)

@@ -1,4 +1,4 @@
-"""RocksDB's state at one moment, and pairs in chunks."""
+"""Implements snapshots of a RocksDB instance, and helpers that read rocksdict's iterators in chunks."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 CHUNK_MIN: Final = 2
 CHUNK_MAX: Final = limits.declare(__name__, "CHUNK_MAX", 512, small=4)
 _CHUNK_BYTES: Final = 1 << 20
-"""A chunk ends with the pair that makes it larger: values of many megabytes come one by one."""
+"""A chunk ends with the pair that takes it past this size, so multi-megabyte values are returned one at a time."""
 
 
 def taken(items: Iterator[Pair], size: int) -> tuple[list[Pair], bool]:
-    """The next pairs, at most `size` and not much more than `_CHUNK_BYTES`, and whether there may be more."""
+    """Take at most `size` pairs, and not much more than `_CHUNK_BYTES`. Also return whether there may be more."""
     chunk: list[Pair] = []
     left = _CHUNK_BYTES
     for pair in items:
@@ -34,14 +34,14 @@ def taken(items: Iterator[Pair], size: int) -> tuple[list[Pair], bool]:
 
 
 def some(pairs: Iterator[Pair], size: int) -> list[Pair]:
-    """The next pairs, as `taken` gives them."""
+    """Like `taken`, but return only the pairs."""
     return taken(pairs, size)[0]
 
 
 def in_batches(
     engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any, size: int
 ) -> Iterator[list[Any]]:
-    """The pairs or keys that an iterator of rocksdict gives, a batch at a time."""
+    """Iterate over the pairs or keys of a rocksdict iterator in batches."""
     while batch := list(islice(items, size)):
         yield batch
         start = batch[-1] if isinstance(batch[-1], bytes) else batch[-1][0]
@@ -49,13 +49,13 @@ def in_batches(
 
 
 def forwards(engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
-    """The pairs of a span from an iterator of rocksdict, which is read in ever larger chunks."""
+    """Iterate over a span's pairs, reading a rocksdict iterator in growing chunks."""
     size = CHUNK_MIN
     while True:
         chunk, more = taken(items, size)
         yield from chunk
         if chunk:
-            start = chunk[-1][0] + b"\x00"  # the last pair's block was read: a large one is not read again
+            start = chunk[-1][0] + b"\x00"  # start after the last pair, to avoid rereading a large block
         if not more:
             _check_end(engine, start, database, until(end), reverse=False)
             return
@@ -63,7 +63,7 @@ def forwards(engine: RocksReader, start: bytes, end: bytes, database: Any, items
 
 
 def backwards(engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
-    """The pairs of a span, against the order of the keys."""
+    """Iterate over a span's pairs in reverse key order."""
     size = CHUNK_MIN
     at = end
     while True:
@@ -74,7 +74,7 @@ def backwards(engine: RocksReader, start: bytes, end: bytes, database: Any, item
         for pair in chunk:
             if pair[0] < start:
                 return
-            if pair[0] < end:  # RocksDB's own start is inclusive
+            if pair[0] < end:  # RocksDB's start key is inclusive
                 yield pair
         if not chunk:
             return
@@ -83,22 +83,22 @@ def backwards(engine: RocksReader, start: bytes, end: bytes, database: Any, item
 
 
 def _check_end(engine: RocksReader, last: bytes, database: Any, options: Any, *, reverse: bool) -> None:
-    """Raise if the pairs after `last` are missing because a block cannot be read in the database that was asked."""
+    """Raise if a scan of `database` ended after `last` because of an unreadable block."""
     iterator = engine.iterator(options, database)
     if reverse:
         iterator.seek_for_prev(last)
     else:
         iterator.seek(last)
-    while iterator.valid():  # at most the pair at `last` itself, and what was written since
+    while iterator.valid():  # at most the pair at `last`, and any written since
         iterator.prev() if reverse else iterator.next()
     engine.check(iterator, database)
 
 
 class RocksSnapshot:
-    """The engine's state at one moment: what one iterator, kept open, can see.
+    """A point-in-time view of the engine, implemented as an iterator that stays open.
 
-    rocksdict's own snapshots serve single gets, but their iterators show later writes. Not for use by
-    several threads at once; several scans may be under way. Short-lived: it pins memtables and files.
+    rocksdict's own snapshots work for single gets, but their iterators see later writes. This class is not thread-safe,
+    but several scans may be in progress on it. It should be short-lived, because it pins memtables and files.
     """
 
     __slots__ = ("_cursor", "_database", "_engine", "_pieces", "_yields")
@@ -108,29 +108,29 @@ class RocksSnapshot:
         self._cursor = cursor
         self._engine = engine
         self._database = database
-        """The one that the cursor reads: the engine may have another by now."""
+        """The instance that the cursor reads. The engine may have switched to another one since."""
         self._pieces: PieceReader | None = pieces
         self._yields = yields
 
     def get(self, key: bytes) -> bytes | None:
-        """The value under exactly `key`."""
+        """Return the value stored under exactly `key`, or None."""
         found = self.first(key, key + b"\x00")
         return None if found is None else found[1]
 
     def first(self, start: bytes, end: bytes) -> Pair | None:
-        """The first pair of the span."""
+        """Return the first pair in the span."""
         cursor = self._cursor
         cursor.seek(start)
         found = self._engine.pair_below(cursor, end, self._database)
         return found if found is None or not is_stub(found[1]) else self._whole([found])[0]
 
     def _whole(self, pairs: list[Pair]) -> list[Pair]:
-        """The pairs with large values in place of their stubs."""
+        """Replace the stubs in the pairs by their large values."""
         assert self._pieces is not None, "it is open"
         return self._engine.whole(self._cursor, pairs, self._database, self._pieces, yields=self._yields)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it."""
+        """Iterate over the span's pairs in forward or reverse key order."""
         take = self._take_backwards if reverse else self._take_forwards
         size = CHUNK_MIN
         more = True
@@ -179,5 +179,5 @@ class RocksSnapshot:
         return chunk, False
 
     def close(self) -> None:
-        """Let RocksDB drop the state."""
+        """Release the iterator, so that RocksDB can free the state."""
         self._cursor = self._pieces = None

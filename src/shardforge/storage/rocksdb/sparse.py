@@ -1,8 +1,8 @@
-"""Scans of RocksDB spans with millions of deleted keys between their pairs (docs/internals/storage-and-repair.md).
+"""Scans RocksDB spans that have millions of tombstones between their pairs (docs/internals/storage-and-repair.md).
 
-An iterator steps over removed keys in one call. These give up after a few hundred, though without saying where. So the
-span is halved, and halved again, until an iterator gets through the nearest part. That takes about three times as long,
-and it yields meanwhile.
+A normal iterator steps over all tombstones in one blocking call. The iterators here give up after a few hundred, but do
+not report where they stopped. So the span is halved repeatedly until an iterator gets through the nearest part. This
+takes about three times as long, but can yield to the event loop in between.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from shardforge.storage.rocksdb.options import until
 
 REMOVED_MAX: Final = 512
 FEW_BYTES: Final = 1 << 20
-"""`few_keys` reads no more bytes of values."""
+"""The maximum total size of the values that `few_keys` reads."""
 _GAVE_UP: Final = "Too many internal keys skipped"
 
 
 class SparseScans:
-    """The sparse scans of one engine. Each part of a span is read in the state of its own moment."""
+    """Runs sparse scans on one engine. Each part of a span is read as of the time that the scan reaches it."""
 
     def __init__(self, iterator: Callable[[Any], Any], check: Callable[[Any], None]) -> None:
-        """`check`: raises what an iterator that has ended says."""
+        """`check` raises the error of an iterator that has ended, if it has one."""
         self._iterator = iterator
         self._check = check
 
     def forwards(self, start: bytes, end: bytes) -> Iterator[Pair]:
-        """The pairs of the span in key order."""
+        """Iterate over the span's pairs in key order."""
         ends = [end]
         while ends:
             cursor = self._cursor(until(ends[-1]))
@@ -48,9 +48,10 @@ class SparseScans:
                 yield_point()
 
     def backwards(self, start: bytes, end: bytes) -> Iterator[Pair]:
-        """The pairs of the span against key order.
+        """Iterate over the span's pairs in reverse key order.
 
-        rocksdict's lower bound does not work. So it is asked forwards which part before the last pair is empty.
+        rocksdict's lower bound does not work, so forward iterators are used to find the empty part before the last
+        pair.
         """
         starts = [start]
         while starts:
@@ -74,7 +75,7 @@ class SparseScans:
             yield_point()
 
     def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
-        """All keys of the spans, without yielding. None: they are many or large, or an iterator has not got through."""
+        """Return all keys in the spans without yielding, or None if too many, too large or unreadable."""
         keys: list[bytes] = []
         size = 0
         for start, end in spans:
@@ -88,12 +89,12 @@ class SparseScans:
                 cursor.next()
             try:
                 cursor.status()
-            except Exception:  # noqa: BLE001 - damage is no error here: a damaged table must be able to go
+            except Exception:  # noqa: BLE001 - ignore corruption, since a corrupt table must still be droppable
                 return None
         return keys
 
     def _is_empty(self, start: bytes, end: bytes) -> bool:
-        """False where it takes long to tell."""
+        """Whether the span is empty. Returns False if finding out would be slow."""
         cursor = self._cursor(until(end))
         cursor.seek(start)
         return not cursor.valid() and not self._gave_up(cursor)
@@ -103,10 +104,10 @@ class SparseScans:
         return self._iterator(options)
 
     def _gave_up(self, cursor: Any) -> bool:
-        """Why a cursor has ended, unless it could not read. Raises: StorageError."""
+        """Whether a cursor ended because it hit too many tombstones. Raises StorageError if a read failed."""
         try:
             cursor.status()
-        except Exception as error:  # noqa: BLE001 - rocksdict has no other class
+        except Exception as error:  # noqa: BLE001 - rocksdict raises bare Exceptions
             if _GAVE_UP in str(error):
                 return True
             self._check(cursor)
@@ -114,7 +115,7 @@ class SparseScans:
 
 
 def between(low: bytes, high: bytes) -> bytes:
-    """The key in the middle of two, each taken as the digits of a fraction."""
+    """Return the key halfway between two keys, treating each as the digits of a fraction."""
     size = max(len(low), len(high))
     doubled = int.from_bytes(low.ljust(size, b"\x00")) + int.from_bytes(high.ljust(size, b"\x00"))
     return max(low, (doubled << 7).to_bytes(size + 1).rstrip(b"\x00"))

@@ -1,6 +1,6 @@
-"""Calls of rocksdict that would wait for RocksDB's background work with the interpreter held, or on the event loop.
+"""Wraps the rocksdict calls that would wait for RocksDB's background work while holding the GIL or the event loop.
 
-All instances of a process share one thread for compactions. So such a wait lasts as long as any shard's compaction.
+All instances of a process share one compaction thread, so such a wait can last as long as any shard's compaction.
 """
 
 from __future__ import annotations
@@ -14,25 +14,25 @@ from typing import Final
 import rocksdict
 
 LEVEL0_FILES_MAX: Final = 20
-"""From this many files in level 0 on, writes are slowed down until compactions have caught up."""
+"""With this many files in level 0, writes are throttled until compactions have caught up."""
 _SLOWED_RATE_MAX: Final = 32 << 20
 _SLOWED_RATE_MIN: Final = 4 << 20
-"""The lowest rate of slowed writes. At it, the largest entry of ordinary writes waits for half a second."""
+"""The lowest throttled write rate. At this rate, the largest log entry of normal writes waits half a second."""
 _STALLED: Final = "Write stall"
-"""RocksDB says so instead of making a writer wait."""
+"""RocksDB's error for a write with `no_slowdown` that would have to wait."""
 _POLL_SECONDS: Final = 0.002
 _NEEDS_FLUSH: Final = "requires flush"
 
 
 def rate_at(level0_files: int) -> float:
-    """The bytes a second that an instance may be written at. Four more files halve the rate."""
+    """Return the allowed write rate in bytes per second. It halves with every four more files in level 0."""
     if level0_files < LEVEL0_FILES_MAX:
         return math.inf
     return max(_SLOWED_RATE_MIN, _SLOWED_RATE_MAX * math.pow(0.5, (level0_files - LEVEL0_FILES_MAX) / 4))
 
 
 def write_rate(database: rocksdict.Rdict) -> float:
-    """The bytes a second that can be written now without a wait inside RocksDB."""
+    """Return the bytes per second that can currently be written without stalling inside RocksDB."""
     figure = database.property_int_value
     if figure("rocksdb.is-write-stopped"):
         return 0.0
@@ -40,7 +40,7 @@ def write_rate(database: rocksdict.Rdict) -> float:
 
 
 def try_writing(database: rocksdict.Rdict) -> None:
-    """Write nothing, without waiting. Raises the failure in the background that has stopped the instance, if any."""
+    """Probe with an empty, non-blocking write. Raises the background error that has stopped the instance, if any."""
     options = rocksdict.WriteOptions()
     options.disable_wal = options.no_slowdown = True  # type: ignore[assignment, method-assign]
     try:
@@ -51,14 +51,14 @@ def try_writing(database: rocksdict.Rdict) -> None:
 
 
 def begin_flush(database: rocksdict.Rdict) -> None:
-    """Have the memtable written behind the caller's back, unless the caller would have to wait for that to begin."""
-    with contextlib.suppress(Exception):  # the shard's own next flush says so
+    """Start a background flush, unless the caller would have to wait for it to start."""
+    with contextlib.suppress(Exception):  # the shard's next explicit flush reports the error
         if not database.property_int_value("rocksdb.num-immutable-mem-table"):
             database.flush(wait=False)
 
 
 def link(database: rocksdict.Rdict, path: Path) -> None:
-    """Move a synced table into the database. Blocks, but holds the interpreter only while MANIFEST is written."""
+    """Move a synced SST file into the database. Blocks, but holds the GIL only while the MANIFEST is written."""
     options = rocksdict.IngestExternalFileOptions()
     options.set_move_files(True)
     options.set_allow_blocking_flush(False)
@@ -68,13 +68,13 @@ def link(database: rocksdict.Rdict, path: Path) -> None:
         if _NEEDS_FLUSH not in str(error):
             raise
         database.flush(wait=True)
-        options.set_allow_blocking_flush(True)  # for the little that another thread may have written since
+        options.set_allow_blocking_flush(True)  # another thread may have written a little since
         database.ingest_external_file([str(path)], options)
 
 
 def stop_background(database: rocksdict.Rdict) -> None:
-    """Flush, and end the instance's flushes and compactions for good. Blocks."""
-    with contextlib.suppress(Exception):  # the shard's log has what could not be flushed
+    """Flush, and then permanently stop the instance's flushes and compactions. Blocks."""
+    with contextlib.suppress(Exception):  # the Raft log has whatever could not be flushed
         database.flush(wait=True)
     database.cancel_all_background(False)
     figure = database.property_int_value
@@ -83,7 +83,7 @@ def stop_background(database: rocksdict.Rdict) -> None:
 
 
 def close(database: rocksdict.Rdict) -> None:
-    """Flush and close. If readers keep the instance alive, it may still remove obsolete files. Blocks."""
+    """Flush and close the instance. If readers keep it alive, it may still delete obsolete files. Blocks."""
     stop_background(database)
-    with contextlib.suppress(Exception):  # it is closed, and says that it could not flush again
+    with contextlib.suppress(Exception):  # it closes anyway, and only reports that it could not flush again
         database.close()

@@ -1,9 +1,11 @@
-"""This package encodes rows as bytes, and decodes them again. It does no I/O.
+"""Encodes rows as bytes and decodes them. This package does no I/O.
 
-`rowcodec` handles one row at a time, by schema version, and `valuecodec` its single values. `fields` reads and compares
-columns where they lie, and `packing` lets the rows of a result keep stored rows. Bulk work handles many rows at once:
-`rowblocks` and `rowcolumns` turn them into columns, `versions` picks the versions that a reader sees, and
-`key_order` sorts their keys. `lexemes` searches a tsvector in its stored text.
+`rowcodec` handles one row at a time, by schema version, and `valuecodec` handles single values. `fields` reads and
+compares columns without decoding the whole row, and `packing` lets result rows carry stored rows undecoded. `lexemes`
+searches a tsvector in its stored form.
 
-Invariant: the code for many rows agrees with the code for one row, in bytes and in values.
+The vectorized modules handle many rows at once: `rowblocks` and `rowcolumns` convert them to columns, `versions`
+selects the visible versions, and `key_order` sorts their keys.
+
+Invariant: the vectorized code produces the same bytes and values as the single-row code.
 """

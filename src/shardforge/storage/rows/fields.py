@@ -1,9 +1,9 @@
-"""Single columns of stored rows, read and compared where they lie. PURE.
+"""Reads and compares individual columns of stored rows, without decoding the whole row. PURE.
 
-This module is written for mypyc, which makes a few machine instructions of each of librt's reads. Its twin in the plain
-build is the `struct` decoder of `rowcodec`, which also describes the format.
+This module is written for mypyc, which compiles each of librt's reads to a few machine instructions. Its counterpart in
+the plain build is the `struct` decoder in `rowcodec`, which also describes the row format and its layouts.
 
-Invariant: a field's value equals what that decoder gives.
+Invariant: a field's value equals the value that that decoder returns.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ Pairs = list[tuple[bytes, bytes]]
 """(row key, stored row)."""
 
 KEY: Final = -1
-"""The column id that stands for the row's key."""
+"""The pseudo column id that selects the row's key."""
 ROW: Final = -2
-"""The column id that stands for the stored row itself."""
+"""The pseudo column id that selects the stored row itself."""
 
 _INT8: Final = 0
 _INT4: Final = 1
@@ -67,63 +67,63 @@ _KINDS: Final = {
 
 
 def is_integer(oid: int) -> bool:
-    """Whether values of the type are stored as signed integers, or as truth values."""
+    """Whether values of the type are stored as signed integers or booleans."""
     return _KINDS.get(kind_of(oid), _OTHER) <= _BOOL
 
 
 def is_text(oid: int) -> bool:
-    """Whether values of the type are stored as their UTF-8."""
+    """Whether values of the type are stored as UTF-8 text."""
     return _KINDS.get(kind_of(oid), _OTHER) == _TEXT
 
 
 def unreadable(error: Exception) -> StorageError:
-    """XX001 for bytes that are no row."""
+    """Return error XX001 for bytes that are not a valid row."""
     return StorageError(f"row cannot be read: {error}", "XX001")
 
 
 def unknown_layout(number: int) -> StorageError:
-    """XX001 for a row of a layout that its table never had."""
+    """Return error XX001 for a row with a layout that its table never had."""
     return StorageError(f"row has layout {number}, which the table does not have", "XX001")
 
 
 @final
 class Field:
-    """The place of one column in the rows of one layout."""
+    """The location of one column in the rows of one layout."""
 
     def __init__(self, kind: i64, oid: int = 0, constant: object = None) -> None:
         self.kind: i64 = kind
         self.oid: i64 = oid
-        """The column's type in this layout; 0 where the layout lacks the column."""
+        """The column's type in this layout, or 0 if the layout lacks the column."""
         self.constant = constant
         """The value of a column that the layout lacks."""
         self.bit: i64 = 0
         self.at: i64 = 0
-        """The offset of a fixed-width value, or else of the number that says where the value ends."""
+        """The offset of a fixed-width value. For a variable-width one, the offset at which its end offset is stored."""
         self.size: i64 = 0
-        """The fixed width; 0 for a variable one."""
+        """The fixed width, or 0 for a variable-width column."""
         self.first: i64 = 0
-        """Where the value begins, if that is the same in all rows; else 0."""
+        """The value's start offset if it is the same in all rows, and otherwise 0."""
         self.decode: Callable[[bytes], Any] = alone(oid).decode if kind in (_JSONB, _OTHER) else bytes
         self._jsonb = jsonb_class()
 
     def is_null(self, row: bytes) -> bool:
-        """Whether the null bitmap has the column."""
+        """Whether the column's bit is set in the null bitmap."""
         bits: i64 = row[2 + (self.bit >> 3)]
         return bits >> (self.bit & 7) & 1 != 0
 
     def start(self, row: bytes) -> i64:
-        """The offset of the value's first byte."""
+        """Return the offset of the value's first byte."""
         return self.first or i64(read_i32_le(row, self.at - 4))
 
     def end(self, row: bytes) -> i64:
-        """The offset behind the value's last byte."""
+        """Return the offset just past the value's last byte."""
         end = self.at + self.size if self.size else i64(read_i32_le(row, self.at))
         if not 0 <= end <= len(row):
             raise ValueError("a value ends outside its row")
         return end
 
     def integer(self, row: bytes) -> i64:
-        """The value of a column that `is_integer`, and is not NULL."""
+        """Return the value of a non-NULL column whose type satisfies `is_integer`."""
         kind = self.kind
         if kind == _INT8:
             return read_i64_le(row, self.at)
@@ -134,7 +134,7 @@ class Field:
         return 1 if row[self.at] else 0
 
     def value(self, row: bytes) -> object:
-        """The column's value. Raises: ValueError and similar for a damaged row."""
+        """Return the column's value. Raises ValueError or a similar error for a corrupt row."""
         kind = self.kind
         if kind >= _ABSENT:
             return row if kind == _ROW else self.constant
@@ -156,13 +156,13 @@ class Field:
         return data if kind == _BYTES else self.decode(data)
 
     def holds(self, row: bytes, text: bytes) -> bool:
-        """Whether a value that is not NULL consists of these bytes."""
+        """Whether the bytes of a non-NULL value equal `text`."""
         start, end = self.start(row), self.end(row)
         return end - start == len(text) and row[start:end] == text
 
 
 def _fields(columns: Columns, wanted: Sequence[int], constants: Sequence[Any]) -> list[Field]:
-    """The fields of the columns with the ids `wanted`, in one layout."""
+    """Return the fields for the column ids `wanted` in one layout."""
     places: dict[int, tuple[int, int, int]] = {}
     at = 2 + (len(columns) + 7) // 8
     variables: list[int] = []
@@ -192,10 +192,10 @@ def _fields(columns: Columns, wanted: Sequence[int], constants: Sequence[Any]) -
 
 @final
 class FieldReader:
-    """Reads some columns from rows of any layout of a table. All methods raise XX001 for bytes that are no such row."""
+    """Reads selected columns from rows of any layout of a table. All methods raise XX001 for an invalid row."""
 
     def __init__(self, layouts: Sequence[Columns], wanted: Sequence[int], constants: Sequence[Any]) -> None:
-        """`wanted` has column ids, and `constants` their values in the layouts that lack them."""
+        """`wanted` lists the column ids, and `constants` their values in the layouts that lack them."""
         self._layouts = layouts
         self._wanted = wanted
         self._constants = constants
@@ -204,9 +204,9 @@ class FieldReader:
         self._older: dict[int, list[Field]] = {}
 
     def fields(self, row: bytes) -> list[Field]:
-        """The fields in the layout of this row."""
+        """Return the fields for this row's layout."""
         if len(row) < 2:
-            raise StorageError("row cannot be read: it names no layout", "XX001")
+            raise StorageError("row cannot be read: it has no layout number", "XX001")
         number = i64(read_i16_le(row, 0)) & 0xFFFF
         if number == self._number:
             return self.newest
@@ -218,11 +218,11 @@ class FieldReader:
         return found
 
     def decode(self, row: bytes) -> tuple[Any, ...]:
-        """The values of one row."""
+        """Return the selected values of one row."""
         return self.row(b"", row)
 
     def row(self, key: bytes, row: bytes) -> tuple[Any, ...]:
-        """The values of one row, among which its key may be."""
+        """Return the selected values of one row, which may include its key."""
         fields = self.fields(row)
         try:
             return tuple(key if field.kind == _KEY else field.value(row) for field in fields)
@@ -230,20 +230,20 @@ class FieldReader:
             raise unreadable(error) from error
 
     def rows(self, pairs: Pairs) -> list[tuple[Any, ...]]:
-        """The values of many rows."""
+        """Return the selected values of many rows."""
         return [self.row(key, row) for key, row in pairs]
 
     def value(self, row: bytes, place: i64) -> object:
-        """The value of one of the columns."""
+        """Return the value of the selected column at index `place`."""
         try:
             return self.fields(row)[place].value(row)
         except (struct.error, ValueError, IndexError, ArithmeticError) as error:
             raise unreadable(error) from error
 
     def within(self, pairs: Pairs, place: i64, low: i64, high: i64, inside: bool) -> Pairs:
-        """The rows whose value in a column that `is_integer` lies between the bounds, or (not `inside`) outside."""
+        """Filter rows by whether an integer column is within the bounds or, if not `inside`, outside them."""
         found: list[Any] = []
-        listed: list[Any] = pairs  # or mypyc would take each pair apart, and make it again
+        listed: list[Any] = pairs  # otherwise mypyc would unbox and rebox each pair
         try:
             for pair in listed:
                 row: bytes = pair[1]
@@ -260,7 +260,7 @@ class FieldReader:
         return found
 
     def equal(self, pairs: Pairs, place: i64, text: str, wanted: bool) -> Pairs:
-        """The rows whose value in a column that `is_text` is this text, or (not `wanted`) another one."""
+        """Filter rows by whether a text column equals `text` or, if not `wanted`, differs from it."""
         found: list[Any] = []
         listed: list[Any] = pairs
         encoded = sliced.encoded(text)
@@ -280,7 +280,7 @@ class FieldReader:
         return found
 
     def null(self, pairs: Pairs, place: i64, wanted: bool) -> Pairs:
-        """The rows that have NULL in a column, or (not `wanted`) a value."""
+        """Filter rows by whether a column is NULL or, if not `wanted`, is not NULL."""
         found: list[Any] = []
         listed: list[Any] = pairs
         try:

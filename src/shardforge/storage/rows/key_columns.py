@@ -1,6 +1,6 @@
-"""Values from the keys of index entries, for the few types whose keys tell them exactly (`keys` has the format).
+"""Decodes column values from index keys, for the few types whose keys encode them exactly (`keys` defines the format).
 
-A numeric's key has lost its scale, and a float's the sign of zero: rows must be fetched for such columns.
+A numeric's key omits its scale, and a float's key omits the sign of zero. Such columns must be read from the row.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ _FLAG: Final = 2
 _UUID: Final = 3
 _TEXT: Final = 4
 SORT_KEY: Final = 5
-"""A text in the order of a collation. Its sort key is read, which tells the text."""
+"""The form of collated text. Decoding returns its sort key, from which the text can be recovered."""
 _WORDS: Final = frozenset((20, 21, 23, 1082, 1083, 1114, 1184))
-"""The integers, date, time and the timestamps."""
+"""The oids of the integer types, date, time and the timestamp types."""
 _ASCENDING: Final = {16: _FLAG, 2950: _UUID, 25: _TEXT, 1043: _TEXT}
 _VALUE: Final = 2
 _BIAS: Final = 1 << 63
 
 
 def forms_of(columns: Sequence[KeyColumn]) -> list[int]:
-    """The form of each of the first columns of a key, up to one that cannot be read."""
+    """Return the encoding form of each leading key column, stopping at the first that cannot be decoded."""
     forms: list[int] = []
     for oid, descending, _ in columns:
         if oid in _WORDS:
@@ -38,7 +38,7 @@ def forms_of(columns: Sequence[KeyColumn]) -> list[int]:
 
 
 def read_key(key: bytes, at: int, forms: list[int], values: list[Any]) -> None:
-    """Append the values of the columns that begin at an offset."""
+    """Decode the columns that start at offset `at`, and append them to `values`."""
     for form in forms:
         at += 1
         if key[at - 1] != _VALUE:

@@ -1,4 +1,4 @@
-"""The order of many keys. PURE."""
+"""Sorts many keys with vectorized operations. PURE."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import pyarrow.compute as pc
 from shardforge.storage.rows.rowblocks import matrix_of
 
 WORDS_MAX: Final = 3
-"""Keys that differ in more bytes are compared as they are."""
+"""Keys that differ in more than this many 8-byte words are compared as byte strings."""
 _WORD: Final = 8
 
 
 def order_of(keys: pa.Array) -> npt.NDArray[np.int64] | None:
-    """Where the keys are, from the smallest to the largest; None: they are in order, and none comes again."""
+    """Return the indexes that sort the keys, or None if they are already in strictly ascending order."""
     if len(keys) < 2 or pc.all(pc.less(keys[:-1], keys[1:])).as_py():
         return None
     words = _words(keys)
@@ -27,9 +27,9 @@ def order_of(keys: pa.Array) -> npt.NDArray[np.int64] | None:
 
 
 def _words(keys: pa.Array) -> list[npt.NDArray[np.uint64]] | None:
-    """Numbers that have the order of the keys, the first one counting most; None where it would be many.
+    """Pack the keys into integer words that sort the same way, most significant first. Return None if impractical.
 
-    Most bytes of an index's keys are the same in all: its place, and the upper bytes of small numbers.
+    Most bytes are the same in all keys of an index, such as its prefix and the high bytes of small numbers.
     """
     matrix = matrix_of(keys)
     if matrix is None:

@@ -1,7 +1,8 @@
-"""A stored tsvector, which is searched without being parsed. PURE.
+"""Searches a stored tsvector without parsing it. PURE.
 
-The stored text is JSON without blanks, with the lexemes in order: `[["cat",[4,12]],["dog",[]]]`.
-Invariant: a lazy vector equals the tuple of its entries, and has that tuple's order and hash.
+The stored text is JSON without whitespace, with the lexemes in order: `[["cat",[4,12]],["dog",[]]]`.
+
+Invariant: a lazy vector equals the tuple of its entries, and has the same ordering and hash as that tuple.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ from shardforge.scheduler.chunks import SHORT
 type Entry = tuple[str, tuple[int, ...]]
 
 LAZY_BYTES_MAX: Final = SHORT * len('["",[]],')
-"""The entries of such a text fit into one tuple, and are far from the limit of a tsvector's size."""
+"""A text up to this size has few enough entries for one tuple, and is far below the size limit of a tsvector."""
 _decode: Final = msgspec.json.Decoder(tuple[Entry, ...]).decode
 _ENTRY: Final = re.compile(rb'\["(?:[^"\\]++|\\.)*+",\[[\d,]*+\]\]')
 
 
 def entries_of(vector: Sequence[Entry], lexeme: str, prefix: bool) -> Sequence[Entry]:
-    """The entry of a lexeme, if the vector has it; with `prefix`, the entries of all that begin so."""
+    """Return the entry for a lexeme, if there is one. With `prefix`, return all entries that start with it."""
     if type(vector) is not tuple and isinstance(vector, LazyVector):
         return vector.find(lexeme, prefix)
     at = bisect_left(vector, (lexeme,))
@@ -39,7 +40,7 @@ def entries_of(vector: Sequence[Entry], lexeme: str, prefix: bool) -> Sequence[E
 
 @total_ordering
 class LazyVector(Sequence[Entry]):
-    """A tsvector whose entries are made when they are first needed. Its stored text has about `size` bytes."""
+    """A tsvector whose entries are built on first use. `size` is the approximate size of its stored text."""
 
     __slots__ = ("_entries", "size")
     _entries: Sequence[Entry] | None
@@ -47,15 +48,15 @@ class LazyVector(Sequence[Entry]):
 
     @abstractmethod
     def find(self, lexeme: str, prefix: bool) -> Sequence[Entry]:
-        """The answer of `entries_of`, without making the other entries."""
+        """Return the result of `entries_of`, without building the other entries."""
 
     @abstractmethod
     def _made(self) -> Sequence[Entry]:
-        """All entries, as a tuple."""
+        """Build the tuple of all entries."""
 
     @property
     def entries(self) -> Sequence[Entry]:
-        """The tuple that this vector stands for."""
+        """The tuple of entries that this vector represents."""
         if self._entries is None:
             self._entries = self._made()
         return self._entries
@@ -70,7 +71,7 @@ class LazyVector(Sequence[Entry]):
         return self.entries[at]
 
     def __eq__(self, other: object) -> bool:
-        return other is not None and self.entries == other  # `None in arguments` must not make the entries
+        return other is not None and self.entries == other  # `None in arguments` must not build the entries
 
     def __lt__(self, other: Any) -> bool:
         return bool(self.entries < other)
@@ -89,7 +90,7 @@ class LazyVector(Sequence[Entry]):
 
 
 class StoredVector(LazyVector):
-    """A tsvector as a row has it, of at most LAZY_BYTES_MAX."""
+    """A tsvector in its stored form, of at most `LAZY_BYTES_MAX` bytes."""
 
     __slots__ = ("stored",)
 
@@ -103,7 +104,7 @@ class StoredVector(LazyVector):
         return parse_entries(self.stored)
 
     def find(self, lexeme: str, prefix: bool) -> Sequence[Entry]:
-        """Quotes within lexemes are escaped. So `["` begins an entry, or it ends a lexeme and a comma follows."""
+        """Inner quotes are escaped, so `["` either starts an entry, or ends a lexeme and precedes a comma."""
         if lexeme[:1] in ("", ",") or len(lexeme) > self.size:
             return entries_of(self.entries, lexeme, prefix)
         stored, name = self.stored, encode_basestring(lexeme).encode()
@@ -112,13 +113,13 @@ class StoredVector(LazyVector):
         if start < 0:
             return ()
         last = _ENTRY.match(stored, stored.rfind(needle) if prefix else start)
-        if last is None:  # it is damaged, and parsing says how
+        if last is None:  # it is corrupt, and parsing reports the error
             return entries_of(self.entries, lexeme, prefix)
         return parse_entries(b"[%b]" % stored[start : last.end()])
 
 
 def parse_entries(text: bytes) -> Sequence[Entry]:
-    """The entries of a stored text. Raises: XX001."""
+    """Parse the entries of a stored text. Raises XX001."""
     try:
         return _decode(text)
     except (msgspec.DecodeError, ValueError) as error:

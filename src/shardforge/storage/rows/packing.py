@@ -1,7 +1,7 @@
-"""Result rows that still hold stored rows, so that a server can send their columns without decoding them. PURE.
+"""Defines *packed* result rows, which carry stored rows so that a server can send columns without decoding them. PURE.
 
-A packed row is a tuple that begins with its `Packing`. Its other slots hold stored rows, or values that were computed.
-All rows of one batch are packed alike, or none is.
+A packed row is a tuple whose first item is its `Packing`. Its other slots hold stored rows or computed values. Either
+all rows of a batch have the same packing, or none is packed.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from shardforge.storage.rows.fields import FieldReader
 from shardforge.storage.rows.rowcodec import Decoder, Row, RowCodec
 
 VALUE: Final = -1
-"""The position of a column whose slot holds the value itself."""
+"""The position used for a column whose slot holds the value itself."""
 
 
 @final
 class Packing:
-    """Says where the columns of a result are in its packed rows."""
+    """Describes where the columns of a result are located in its packed rows."""
 
     def __init__(self, codecs: dict[int, RowCodec], columns: Sequence[tuple[int, int]]) -> None:
-        """`codecs` has the slots with stored rows. `columns`: (slot, position in the table's newest layout)."""
+        """`codecs` has a codec for each slot with a stored row. `columns` lists (slot, position in newest layout)."""
         self._codecs = codecs
         self._positions: dict[int, list[int]] = {slot: [] for slot in codecs}
         self.columns: list[tuple[int, int]] = []
-        """For each column its slot, and its place among the fields of that slot's reader, or VALUE."""
+        """For each column, its slot and either its index among the fields of that slot's reader, or VALUE."""
         for slot, position in columns:
             if position == VALUE:
                 self.columns.append((slot, VALUE))
@@ -38,13 +38,13 @@ class Packing:
         self._unpacker: _Unpacker | None = None
 
     def reader(self, slot: int) -> FieldReader:
-        """The reader of the stored rows in a slot."""
+        """Return the reader for the stored rows in a slot."""
         if slot not in self._readers:
             self._readers[slot] = self._codecs[slot].reader(self._positions[slot])
         return self._readers[slot]
 
     def values(self, rows: Sequence[Row]) -> list[Row]:
-        """The rows as values."""
+        """Unpack the rows into plain values."""
         unpacker = self._unpacker
         if unpacker is None:
             unpacker = self._unpacker = _Unpacker(self._codecs, self._positions, self.columns, len(rows[0]))
@@ -53,7 +53,7 @@ class Packing:
 
 @final
 class _Unpacker:
-    """Puts the values of each stored row behind the packed row, and picks the columns from there."""
+    """Appends the decoded values of each stored row to the packed row, and then picks the result columns."""
 
     def __init__(
         self, codecs: dict[int, RowCodec], positions: dict[int, list[int]], columns: list[tuple[int, int]], width: int
@@ -77,7 +77,7 @@ class _Unpacker:
 
 @final
 class Trimmer:
-    """Makes a large stored row small, where only some of its columns will be read."""
+    """Shrinks a large stored row to the columns that will be read."""
 
     def __init__(self, codec: RowCodec, positions: list[int]) -> None:
         self._codec = codec
@@ -85,7 +85,7 @@ class Trimmer:
         self._decode: Decoder | None = None
 
     def trimmed(self, row: bytes) -> bytes:
-        """The row in the newest layout, with NULL in all other columns."""
+        """Re-encode the row in the newest layout, with NULL in all other columns."""
         if self._decode is None:
             self._decode = self._codec.decoder(self._positions)
         values: list[Any] = [None] * self._codec.width
@@ -95,7 +95,7 @@ class Trimmer:
 
 
 def packing_of(rows: Sequence[Row]) -> Packing | None:
-    """The packing of a batch; None for rows of values."""
+    """Return the packing of a batch, or None if its rows are plain values."""
     if rows and rows[0]:
         first = rows[0][0]
         if isinstance(first, Packing):
@@ -104,6 +104,6 @@ def packing_of(rows: Sequence[Row]) -> Packing | None:
 
 
 def unpacked(rows: list[Row]) -> list[Row]:
-    """A batch as values, whether it is packed or not."""
+    """Return a batch as plain values, whether or not it is packed."""
     packing = packing_of(rows)
     return rows if packing is None else packing.values(rows)

@@ -1,8 +1,8 @@
-"""Many rows at once in their stored form: taken apart into columns, and put together again. PURE.
+"""Converts blocks of stored rows to columns and back, with vectorized operations. PURE.
 
-A column of a block holds its values as rows do (`rowcodec`): those of a fixed width as a numpy array, all others as
-their bytes. So every type goes through here, and only who looks at values has to know what they mean.
-100,000 rows of ten columns take some 50 ms each way.
+A column holds its values in the same encoding as rows do (`rowcodec`): fixed-width values as a numpy array, and all
+others as raw bytes. So this works for every type, and only code that inspects values has to interpret them. Converting
+100,000 rows of ten columns takes about 50 ms in either direction.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ _NUMPY: Final = {
     "32s": "V32",
 }
 _INLINE: Final = 12
-"""A view of bytes holds this many itself; of longer ones it holds the first four and where all are."""
+"""An Arrow binary view stores up to this many bytes inline. Longer values have a 4-byte prefix and an offset."""
 MARGIN: Final = 16
-"""Bytes are read this many at a time."""
+"""Padding after the data, because bytes are read this many at a time."""
 _WORDS: Final = np.array([0, 4, 8])
 
 type Mask = npt.NDArray[np.bool_]
 
 
 class Column(NamedTuple):
-    """The values of one column. `nulls`: which are NULL; None: none is."""
+    """The values of one column. `nulls` marks the NULL values, and is None if there are none."""
 
     values: Any
-    """A numpy array, or an Arrow array of binary for a type without a fixed width."""
+    """A numpy array, or an Arrow binary array for a variable-width type."""
     nulls: Mask | None = None
 
     def taken(self, places: Any) -> Column:
-        """The values at these places."""
+        """Return the values at the given indexes."""
         nulls = None if self.nulls is None else self.nulls[places]
         if isinstance(self.values, np.ndarray):
             return Column(self.values[places], nulls)
@@ -57,31 +57,31 @@ class Column(NamedTuple):
 
 
 class Rows(NamedTuple):
-    """Stored rows, or other values: where each lies in some bytes, with `MARGIN` others behind the last one."""
+    """Stored rows or other values, as offsets into one buffer that has `MARGIN` bytes of padding at its end."""
 
     data: npt.NDArray[np.uint8]
     starts: npt.NDArray[np.int64]
     ends: npt.NDArray[np.int64]
 
     def part(self, start: int, end: int) -> Rows:
-        """Some neighbours."""
+        """Return a contiguous slice of the rows."""
         return Rows(self.data, self.starts[start:end], self.ends[start:end])
 
     def taken(self, places: Any) -> Rows:
-        """The rows at these places."""
+        """Return the rows at the given indexes."""
         at = np.asarray(places, np.int64)
         return Rows(self.data, self.starts[at], self.ends[at])
 
 
 def rows_of(rows: Sequence[bytes]) -> Rows:
-    """Join rows into one block, each behind the other."""
+    """Concatenate rows into one block."""
     ends = np.cumsum(np.fromiter(map(len, rows), np.int64, len(rows)))
     data = np.frombuffer(b"".join([*rows, bytes(MARGIN)]), np.uint8)
     return Rows(data, np.concatenate((np.zeros(1, np.int64), ends[:-1])), ends)
 
 
 def joined_rows(parts: Sequence[Rows]) -> Rows:
-    """One after the other."""
+    """Concatenate blocks of rows."""
     data, starts, ends, size = [], [], [], 0
     for part in parts:
         first, last = int(part.starts.min()), int(part.ends.max())
@@ -93,18 +93,18 @@ def joined_rows(parts: Sequence[Rows]) -> Rows:
 
 
 def width_of(oid: int) -> str | None:
-    """The numpy type that holds values of a fixed-width type; None: they are bytes of any length."""
+    """Return the numpy dtype for a fixed-width type, or None for a variable-width one."""
     width = fixed(oid)
     return None if width is None else _NUMPY[width.code]
 
 
 def constant(oid: int, value: Any, count: int) -> Column:
-    """A column with one value in all rows."""
+    """Return a column with the same value in all rows."""
     return column_with(oid, [value]).taken(np.zeros(count, np.int64))
 
 
 def column_with(oid: int, values: Sequence[Any]) -> Column:
-    """A column with these values, which are as the rest of the program has them."""
+    """Build a column from values in their normal Python representation."""
     nulls = np.array([value is None for value in values], np.bool_)
     width = fixed(oid)
     if width is None:
@@ -120,9 +120,9 @@ def column_with(oid: int, values: Sequence[Any]) -> Column:
 class _Layout(NamedTuple):
     head: np.dtype[Any]
     fields: dict[int, str]
-    """The field of each column, by id: that of its fixed-width value, or else that of its value's end."""
+    """The header field of each column id. It holds a fixed-width value, or the end offset of a variable-width one."""
     before: dict[int, str]
-    """The field of the previous value's end, by column id; "" for the first column of variable length."""
+    """The field with the previous value's end offset, by column id. It is "" for the first variable-width column."""
 
 
 def _layout(columns: Columns) -> _Layout:
@@ -146,12 +146,12 @@ def _layout(columns: Columns) -> _Layout:
 
 
 class BlockReader:
-    """Takes the rows of a table apart. `missing`: by column id, what rows older than the column have there."""
+    """Splits a table's rows into columns. `missing` maps a column id to its value in rows that predate the column."""
 
     def __init__(
         self, layouts: Sequence[Columns], missing: Mapping[int, Any], wanted: Collection[int] | None = None
     ) -> None:
-        """`wanted`: the columns to read; None: all."""
+        """`wanted` lists the columns to read, or is None for all."""
         self._columns = layouts
         self._wanted = [(column, oid) for column, oid in layouts[-1] if wanted is None or column in wanted]
         self._layouts = [_layout(columns) for columns in layouts]
@@ -174,7 +174,7 @@ class BlockReader:
     def _of_layout(self, number: int, rows: Rows) -> dict[int, Column]:
         layout, count, data, starts = self._layouts[number], len(rows.starts), rows.data, rows.starts
         size = layout.head.itemsize
-        # Taken as bytes, and not field by field.
+        # Gather the headers as raw bytes rather than field by field.
         heads = np.ndarray((len(data) - size + 1,), f"V{size}", data, strides=(1,))[starts].view(layout.head)
         some_null = bool(heads["nulls"].any())
         positions = {column: position for position, (column, _) in enumerate(self._columns[number])}
@@ -198,7 +198,7 @@ class BlockReader:
 
 
 def bytes_at(data: npt.NDArray[np.uint8], begins: npt.NDArray[np.int64], lengths: npt.NDArray[np.int64]) -> pa.Array:
-    """Pieces of some bytes, behind which `MARGIN` others lie, as an Arrow array of binary."""
+    """Extract byte ranges as an Arrow binary array. `data` must end with `MARGIN` bytes of padding."""
     count = len(begins)
     width = int(lengths[0]) if count else 0
     if width and (lengths == width).all():
@@ -206,7 +206,7 @@ def bytes_at(data: npt.NDArray[np.uint8], begins: npt.NDArray[np.int64], lengths
         return of_matrix(found.view(np.uint8).reshape(count, width))
     inline = np.ndarray((len(data) - _INLINE + 1,), f"V{_INLINE}", data, strides=(1,))[begins]
     words = inline.view("<u4").reshape(count, 3)
-    bits = (np.clip(lengths[:, None] - _WORDS, 0, 4) * 8).astype(np.uint64)  # of each word that belong to the value
+    bits = (np.clip(lengths[:, None] - _WORDS, 0, 4) * 8).astype(np.uint64)  # the value's bits in each word
     views = np.zeros((count, 4), "<u4")
     views[:, 0] = lengths
     views[:, 1:] = words & ((np.uint64(1) << bits) - np.uint64(1)).astype("<u4")
@@ -219,7 +219,7 @@ def bytes_at(data: npt.NDArray[np.uint8], begins: npt.NDArray[np.int64], lengths
 
 
 def joined(parts: Sequence[Column]) -> Column:
-    """One column after the other."""
+    """Concatenate columns."""
     if len(parts) == 1:
         return parts[0]
     nulls = None
@@ -236,7 +236,7 @@ def joined(parts: Sequence[Column]) -> Column:
 
 
 class BlockWriter:
-    """Puts rows of a table's newest layout together."""
+    """Assembles columns into rows of a table's newest layout."""
 
     def __init__(self, layouts: Sequence[Columns]) -> None:
         self._number = len(layouts) - 1
@@ -244,7 +244,7 @@ class BlockWriter:
         self._layout = _layout(layouts[-1])
 
     def rows(self, columns: Mapping[int, Column], count: int) -> pa.Array:
-        """The stored rows: an Arrow array of binary."""
+        """Return the stored rows, as an Arrow binary array."""
         layout = self._layout
         heads = np.zeros(count, layout.head)
         heads["layout"] = self._number
@@ -268,11 +268,11 @@ class BlockWriter:
         return pc.binary_join_element_wise(whole, *parts, b"") if parts else whole
 
 
-# ---- values of one length -------------------------------------------------------------------------
+# ---- values of equal length ----------------------------------------------------------------------
 
 
 def matrix_of(values: pa.Array) -> npt.NDArray[np.uint8] | None:
-    """An Arrow array of binary as a matrix with a value a row; None where they are not of one length."""
+    """View an Arrow binary array as a matrix with one value per row, or return None if their lengths differ."""
     count = len(values)
     if not count:
         return None
@@ -285,7 +285,7 @@ def matrix_of(values: pa.Array) -> npt.NDArray[np.uint8] | None:
 
 
 def of_matrix(matrix: npt.NDArray[np.uint8]) -> pa.Array:
-    """The rows of a matrix as an Arrow array of binary."""
+    """Convert the rows of a matrix to an Arrow binary array."""
     count, width = matrix.shape
     offsets = np.arange(0, (count + 1) * width, width, dtype=np.int32)
     return pa.Array.from_buffers(
@@ -293,16 +293,16 @@ def of_matrix(matrix: npt.NDArray[np.uint8]) -> pa.Array:
     )
 
 
-# ---- made of nothing stored ------------------------------------------------------------------------
+# ---- constructors --------------------------------------------------------------------------------
 
 
 def numbered(first: int, count: int) -> Column:
-    """A column of ascending numbers."""
+    """Return a column of consecutive integers."""
     return Column(np.arange(first, first + count, dtype=np.int64))
 
 
 def binary(values: Sequence[bytes]) -> pa.Array:
-    """Some bytes as an Arrow array: half as long under way as through `pa.array`."""
+    """Convert byte strings to an Arrow array. This takes half as long as `pa.array`."""
     offsets = np.zeros(len(values) + 1, np.int32)
     np.cumsum(np.fromiter(map(len, values), np.int32, len(values)), out=offsets[1:])
     data = pa.py_buffer(b"".join(values))
@@ -310,5 +310,5 @@ def binary(values: Sequence[bytes]) -> pa.Array:
 
 
 def no_rows(count: int) -> Mask:
-    """A mask that leaves out all rows."""
+    """Return a mask that excludes all rows."""
     return np.zeros(count, np.bool_)

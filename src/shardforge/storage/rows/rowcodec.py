@@ -1,16 +1,19 @@
-"""Rows as bytes, by schema version. PURE.
+"""Encodes and decodes rows, by schema version. PURE.
 
     layout:2  null bitmap  fixed-width columns  end:4 per variable column  variable bytes
 
-All of it but the variable bytes is one `struct`. A table's layouts are numbered from 0 in the order in which
-ALTER TABLE made them; a row names the layout that it was written with, and is read as the newest one:
-columns are matched by id, those that the row's layout lacks take their `missing` value (the default at
-the time when the column was added), and those that the newest layout lacks are skipped.
+Everything before the variable bytes is one `struct`, the header. An *end* is an offset within the row. A NULL has zeros
+in its fixed-width field, or an empty variable part.
 
-An end is an offset in the row. A null's fixed place holds zeros and its variable part is empty.
-Invariant: decode(encode(row)) equals the row, numeric scale and array bounds included.
-The plain build decodes rows by `struct`, and the compiled one field by field (`fields`).
-Encoders and decoders are methods, not closures. Compiled closures are cycles, and would outlive their plans.
+A *layout* is one version of a table's columns. Layouts are numbered from 0 in the order in which ALTER TABLE created
+them. A row records the layout that it was written with, and is read as if it had the newest one. Columns are matched by
+id. Those that the row's layout lacks take their `missing` value, which is the default at the time the column was added.
+Those that the newest layout lacks are skipped.
+
+Invariant: decode(encode(row)) equals the row, including numeric scales and array bounds.
+
+The plain build decodes rows with `struct`, and the compiled build field by field (`fields`). Encoders and decoders are
+methods rather than closures, because compiled closures form reference cycles and would outlive their plans.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ _LAYOUT: Final = struct.Struct("<H")
 
 
 def _picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
-    """A function from a sequence to the tuple of its items at `positions`."""
+    """Return a function that maps a sequence to the tuple of its items at `positions`."""
     if not positions:
         return lambda _: ()
     if len(positions) == 1:
@@ -46,12 +49,12 @@ def _picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
 
 
 class _Layout(NamedTuple):
-    """One schema version: the order of places in its rows."""
+    """One schema version, which determines the order of the fields in its rows."""
 
     number: int
     columns: Columns
     fixed: dict[int, Fixed]
-    """The fixed-width columns by position in the row, in the order of their places."""
+    """The fixed-width columns by their position in the layout, in storage order."""
     variable: dict[int, Variable]
     bitmap_size: int
     header: struct.Struct
@@ -77,15 +80,15 @@ def _layout(number: int, columns: Columns) -> _Layout:
 
 @final
 class _Place:
-    """Where a column is written, and where its value is found."""
+    """Maps one column from its index in the input values to its field in the header."""
 
     def __init__(self, layout: _Layout, position: int, slot: int, source: int) -> None:
         self.position = position
         self.bit = 1 << position
         self.slot = slot
-        """The place of its value, or of its end, among the fields of the header."""
+        """The index of the header field that holds the column's value or its end offset."""
         self.source = source
-        """The place of its value among those that are given."""
+        """The index of the column's value among the input values."""
         width = layout.fixed.get(position)
         self.convert: Convert | None = layout.variable[position].encode if width is None else width.to_packed
         self.null: object = b"" if width is None else filler(width)
@@ -100,7 +103,7 @@ class _RowEncoder:
     """Encodes rows of one layout."""
 
     def __init__(self, layout: _Layout, sources: Mapping[int, int]) -> None:
-        """`sources` has the positions of the columns that are written, each with the place of its value."""
+        """`sources` maps the position of each column to be written to the index of its input value."""
         self._pack: Callable[..., bytes] = layout.header.pack
         self._number = layout.number
         self._header_size = layout.header.size
@@ -132,7 +135,7 @@ class _RowEncoder:
         return self._joined(fields, nulls, parts, end)
 
     def _joined(self, fields: list[Any], nulls: int, parts: list[bytes], size: int) -> bytes:
-        """The row. The first of its `parts` is left for the header."""
+        """Assemble the row. The first item of `parts` is a placeholder for the header."""
         fields[1] = nulls.to_bytes(len(self._no_nulls), "little") if nulls else self._no_nulls
         parts[0] = self._pack(*fields)
         return sliced.joined(parts) if size > sliced.PIECE else b"".join(parts)
@@ -151,7 +154,7 @@ class RowPatcher(_RowEncoder):
         self._required = sum([1 << position for position in required])
 
     def patched(self, row: bytes, values: Row) -> bytes | None:
-        """The row with the new values; None if a required column would be NULL. Raises: XX001."""
+        """Return the row with the new values, or None if a required column would be NULL. Raises XX001."""
         if not self._header_size <= len(row) <= sliced.PIECE or row[0] | row[1] << 8 != self._number:
             return self._rewritten(row, values)
         before = self._unpack(row)
@@ -177,7 +180,7 @@ class RowPatcher(_RowEncoder):
         return self._joined(fields, nulls, parts, len(row) + growth)
 
     def _rewritten(self, row: bytes, values: Row) -> bytes | None:
-        """The same for a row of an older layout, and for a large one, whose decoding yields."""
+        """Like `patched`, by decoding and re-encoding. Used for older layouts, and large rows whose decoding yields."""
         new = list(self._codec.decode(row))
         for place in self._places:
             new[place.position] = values[place.source]
@@ -194,10 +197,10 @@ def _move_ends(fields: list[Any], first: int, behind: int, growth: int) -> None:
 
 
 class _ReadPlan(NamedTuple):
-    """How a decoder takes its picks out of rows of one layout.
+    """Describes how a decoder extracts the wanted columns from rows of one layout.
 
-    `header` unpacks the layout number, the bitmap and only the places that are needed. The variable
-    values are appended to what it gives, in order; a slot is an index into that list.
+    `header` unpacks the layout number, the bitmap and only the fields that are needed. The variable-width values are
+    appended to its result, in order. A *slot* is an index into that list.
     """
 
     header: struct.Struct
@@ -205,9 +208,9 @@ class _ReadPlan(NamedTuple):
     variables: list[tuple[int, int, Callable[[bytes], Any]]]
     """(slot of the start, or -1 for the first variable byte; slot of the end; decode)."""
     slots: dict[int, int]
-    """Position in the layout -> slot; the variable ones last, in the order of `variables`."""
+    """Maps a position in the layout to its slot. Variable-width columns come last, in the order of `variables`."""
     size: int
-    """Slots in all."""
+    """The total number of slots."""
 
 
 def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
@@ -227,7 +230,7 @@ def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
     places = list(layout.variable)
     ends: dict[int, int] = {}
     for index, position in enumerate(places):
-        if wanted.isdisjoint(places[index : index + 2]):  # nor the start of a wanted one
+        if wanted.isdisjoint(places[index : index + 2]):  # neither wanted, nor the start of a wanted one
             codes.append("4x")
             continue
         codes.append("I")
@@ -244,7 +247,7 @@ def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
 
 
 class _RowDecoder:
-    """Decodes rows of one layout to the columns with the ids `wanted`. One that the layout lacks is its constant."""
+    """Decodes the columns with the ids `wanted` from rows of one layout. A missing column takes its constant."""
 
     def __init__(self, layout: _Layout, wanted: Sequence[int], constants: Sequence[Any]) -> None:
         position_of = {column: position for position, (column, _) in enumerate(layout.columns)}
@@ -301,7 +304,7 @@ class _RowDecoder:
 
 
 class _Decodings:
-    """Decodes rows of several layouts. A layout's decoding is made for its first row."""
+    """Decodes rows of several layouts. Each layout's decoder is created for its first row."""
 
     def __init__(self, layouts: list[_Layout], wanted: Sequence[int], constants: Sequence[Any]) -> None:
         self._layouts = layouts
@@ -311,7 +314,7 @@ class _Decodings:
 
     def decode(self, data: bytes) -> Row:
         if len(data) < _LAYOUT.size:
-            raise StorageError("row cannot be read: it names no layout", "XX001")
+            raise StorageError("row cannot be read: it has no layout number", "XX001")
         number: int = _LAYOUT.unpack_from(data)[0]
         decoding = self._made.get(number)
         if decoding is None:
@@ -325,25 +328,24 @@ class _Decodings:
 
 
 class RowCodec:
-    """Rows of one table: written in its newest layout, read from any.
+    """Encodes one table's rows in its newest layout, and decodes them from any layout.
 
-    `missing` gives, by column id, the value of a column for rows written before it was added; the
-    default is None.
+    `missing` maps a column id to the column's value in rows that were written before it was added. The default is None.
     """
 
     __slots__ = ("_constants", "_decoders", "_layouts", "_readers", "decode", "encode")
 
     encode: Encoder
-    """Values of the newest layout, in its order -> bytes."""
+    """Encodes the values of the newest layout, given in its column order."""
     decode: Decoder
-    """Bytes of any layout -> the values of the newest layout's columns."""
+    """Decodes a row of any layout to the values of the newest layout's columns."""
 
     def __init__(self, layouts: Sequence[Columns], missing: Mapping[int, Any] | None = None) -> None:
         assert 0 < len(layouts) <= LAYOUTS_MAX, "a table has a layout"
         self._layouts = [_layout(number, columns) for number, columns in enumerate(layouts)]
         self._readers: dict[tuple[int, ...], FieldReader] = {}
         self._decoders: dict[tuple[int, ...], Decoder] = {}
-        """Both are by their positions, because many plans read the same columns."""
+        """Readers and decoders are cached by their positions, because many plans read the same columns."""
         absent = missing or {}
         self._constants = [absent.get(column_id) for column_id, _ in layouts[-1]]
         self.encode = _RowEncoder(self._layouts[-1], {place: place for place in range(len(layouts[-1]))}).encode
@@ -355,9 +357,9 @@ class RowCodec:
         return len(self._constants)
 
     def decoder(self, positions: Sequence[int]) -> Decoder:
-        """A decoder to the newest layout's columns at `positions`, in that order; the rest is skipped.
+        """Return a decoder for the newest layout's columns at `positions`, in that order. Other columns are skipped.
 
-        Raises: StorageError XX001 from the decoder, for bytes that are no row of this table.
+        The decoder raises StorageError XX001 for bytes that are not a row of this table.
         """
         key = tuple(positions)
         found = self._decoders.get(key)
@@ -368,14 +370,14 @@ class RowCodec:
         return found
 
     def patcher(self, sources: Mapping[int, int], required: Sequence[int]) -> RowPatcher:
-        """A patcher of the columns at some positions. `sources` gives the place of each one's new value.
+        """Return a patcher. `sources` maps the position of each column to replace to the index of its new value.
 
-        `required` are the positions of the columns that must not be NULL.
+        `required` lists the positions of the columns that must not be NULL.
         """
         return RowPatcher(self, self._layouts[-1], sources, required)
 
     def reader(self, positions: Sequence[int]) -> FieldReader:
-        """The reader of the columns at `positions`, among which `fields.KEY` and `fields.ROW` may stand."""
+        """Return a reader for the columns at `positions`, which may include `fields.KEY` and `fields.ROW`."""
         key = tuple(positions)
         found = self._readers.get(key)
         if found is None:
@@ -386,14 +388,14 @@ class RowCodec:
         return found
 
     def _wanted(self, positions: Sequence[int]) -> tuple[list[int], list[Any]]:
-        """The ids of some columns, and their values in rows that lack them."""
-        # By number alone: a change from varchar to text, say, leaves older layouts as they are.
+        """Return the ids of the columns at `positions`, and their values in rows that lack them."""
+        # Match by id alone: a type change such as varchar to text leaves older layouts as they are.
         columns = self._layouts[-1].columns
         wanted = [position if position < 0 else columns[position][0] for position in positions]
         return wanted, [None if position < 0 else self._constants[position] for position in positions]
 
     def plain_decoder(self, positions: Sequence[int]) -> Decoder:
-        """The decoder of the plain build."""
+        """Return the decoder that the plain build uses."""
         wanted, constants = self._wanted(positions)
         if len(self._layouts) == 1:
             return _RowDecoder(self._layouts[0], wanted, constants).decode

@@ -1,4 +1,4 @@
-"""Many stored rows as typed Arrow columns, without looking at a row in Python. PURE."""
+"""Converts many stored rows to typed Arrow columns, without per-row work in Python. PURE."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class OutOfRangeError(ValueError):
 
 
 class RowColumns:
-    """Reads some columns of a table's rows. `missing`: by column id, what rows older than the column have there."""
+    """Reads selected columns of a table's rows. `missing` maps a column id to its value in rows that predate it."""
 
     def __init__(
         self, layouts: Sequence[Columns], wanted: Sequence[int], missing: Mapping[int, Any] | None = None
@@ -52,7 +52,7 @@ class RowColumns:
         self._reader = BlockReader(layouts, missing or {}, set(wanted))
 
     def read(self, rows: Rows) -> list[pa.Array]:
-        """The columns, in the order in which they are wanted. Raises OutOfRangeError."""
+        """Return the columns in the order of `wanted`. Raises OutOfRangeError."""
         if not len(rows.ends):
             return [pa.nulls(0, _ARROW[kind]) for _, kind in self._wanted]
         block = self._reader.read(rows)
@@ -60,7 +60,7 @@ class RowColumns:
 
 
 def constant_column(column: int, oid: int, value: Any) -> pa.Array:
-    """One value of a column, as `RowColumns` gives it. Raises OutOfRangeError."""
+    """Return one value as a single-element array of the type that `RowColumns` uses. Raises OutOfRangeError."""
     return _array(column, kind_of(oid), constant(oid, value, 1))
 
 

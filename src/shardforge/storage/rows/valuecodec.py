@@ -1,12 +1,13 @@
-"""Single values as bytes: exact, typed by oid, for rows and other stored data. PURE.
+"""Losslessly encodes single values as bytes according to their type oid, for rows and other stored data. PURE.
 
-A type is either fixed (a `struct` code, so that rows pack it in one call) or variable (bytes of its own
-length). Numerics keep their display scale: their digits are stored as text. jsonb is UTF-8 JSON with
-numbers digit by digit. An array is its shape, a null bitmap if needed, and its elements; a range is its flags and its
-bounds; a composite value is its fields with their types and names.
+A type is either fixed-width (a `struct` code, so that a row packs all of them in one call) or variable-width. Numerics
+are stored as text, which preserves their display scale. jsonb is UTF-8 JSON that preserves every digit of its numbers.
+An array is stored as its shape, a null bitmap if needed, and its elements. A range is stored as its flags and bounds,
+and a composite value as its fields with their types and names.
 
-Storage does not know the classes of interval, timetz, jsonb, array, range and composite values, which live with the
-types; `use_classes` is told once, when that module is imported. Until then tuples come out.
+The storage layer does not know the classes of interval, timetz, jsonb, array, range and composite values, which are
+defined with the SQL types. That module registers them with `use_classes` when it is imported. Until then, decoding
+returns tuples.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ Convert = Callable[[Any], Any]
 
 
 class Fixed(NamedTuple):
-    """A type of constant width; None as a conversion means that struct does it."""
+    """The codec of a fixed-width type. A conversion of None means that `struct` handles the value directly."""
 
     code: str
     to_packed: Convert | None
@@ -42,7 +43,7 @@ class Fixed(NamedTuple):
 
 
 class Variable(NamedTuple):
-    """A type of any length."""
+    """The codec of a variable-width type."""
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
@@ -74,11 +75,11 @@ def use_classes(
     tid: Callable[[int, bytes | None], Any],
     jsonpath: Callable[[str], Any],
 ) -> None:
-    """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree, stored text),
-    array(elements, dims, lower), range(flags, lower, upper), record(fields, types, names), tid(number, key) and
-    jsonpath(text).
+    """Register the constructors that decoding uses.
 
-    `long_json(text)` reads the tree of a long JSON text, and yields.
+    They are called as interval(months, days, micros), timetz(micros, zone), jsonb(tree, stored text), array(elements,
+    dims, lower), range(flags, lower, upper), record(fields, types, names), tid(number, key) and jsonpath(text).
+    `long_json(text)` parses a long JSON text into a tree, and may yield.
     """
     _Classes.interval, _Classes.timetz = interval, timetz
     _Classes.jsonb, _Classes.long_json, _Classes.array = jsonb, long_json, array
@@ -143,7 +144,7 @@ _FIXED: Final[dict[str, Fixed]] = {
 
 
 def fixed(oid: int) -> Fixed | None:
-    """How a fixed-width type packs; None for a variable one."""
+    """Return the codec of a fixed-width type, or None for a variable-width one."""
     return _FIXED.get(kind_of(oid))
 
 
@@ -171,7 +172,7 @@ def _decode_numeric(data: bytes) -> Decimal:
 
 
 def _json_text(tree: Any) -> str:
-    """JSON text of a jsonb tree; numbers keep their digits."""
+    """Serialize a jsonb tree as JSON text, preserving the digits of numbers."""
     if isinstance(tree, str):
         return encode_basestring(tree) if len(tree) <= STRETCH else json_string(tree)
     if tree is None:
@@ -184,7 +185,7 @@ def _json_text(tree: Any) -> str:
     if isinstance(tree, dict):
         if type(tree) is dict:
             members: Sequence[str] = [f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items()]
-        else:  # a long one, which yields
+        else:  # a large object, whose iteration yields
             members = frozen(f"{json_string(key)}:{_json_text(item)}" for key, item in tree.items())
         return sliced.enclosed("{", members, ",", "}")
     if isinstance(tree, (list, tuple)):
@@ -194,12 +195,12 @@ def _json_text(tree: Any) -> str:
 
 
 LARGE_JSON: Final = 100_000
-"""Bytes that are read in about a millisecond."""
+"""The amount of JSON that can be parsed in about a millisecond, in bytes."""
 _parse_json: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, strict=False).decode
 
 
 def json_tree(data: bytes) -> Any:
-    """The tree of stored JSON. Raises: ValueError."""
+    """Parse stored JSON into a tree. Raises ValueError."""
     return _parse_json(data.decode()) if len(data) <= LARGE_JSON else _Classes.long_json(sliced.decoded(data))
 
 
@@ -208,12 +209,12 @@ def _encode_jsonb(value: Any) -> bytes:
 
 
 def jsonb_class() -> Callable[[Any, bytes], Any]:
-    """The maker of jsonb values; see `use_classes`."""
+    """Return the constructor of jsonb values; see `use_classes`."""
     return _Classes.jsonb
 
 
 def _decode_jsonb(data: bytes) -> Any:
-    """A long text is parsed at once: that yields, which not everybody who looks into a value may do."""
+    """Decode jsonb. A long text is parsed eagerly, because parsing yields and not every user of the value may yield."""
     return _Classes.jsonb(None, data) if 0 < len(data) <= LARGE_JSON else _Classes.jsonb(json_tree(data), b"")
 
 
@@ -267,7 +268,7 @@ _VARIABLE: Final[dict[str, Variable]] = {
 
 
 def variable(oid: int) -> Variable:
-    """How a variable type is encoded.
+    """Return the codec of a variable-width type.
 
     Raises: QueryError 0A000 for a type that cannot be stored.
     """
@@ -308,7 +309,7 @@ def _array(element: int) -> Variable:
         at = _ARRAY_HEAD.size + 8 * count
         dims, lower = shape[:count], shape[count:]
         total = prod(dims) if count else 0
-        if not 0 <= total <= 8 * len(data):  # a null takes a bit at least
+        if not 0 <= total <= 8 * len(data):  # even a NULL takes at least one bit
             raise ValueError("array is larger than its bytes")
         nulls = data[at : at + (total + 7) // 8] if has_nulls else b""
         return _Classes.array(decode_all(data, at + len(nulls), total, nulls), dims, lower)
@@ -317,7 +318,7 @@ def _array(element: int) -> Variable:
 
 
 def null_bitmap(values: Sequence[Any]) -> int:
-    """Bit i is set when value i is None."""
+    """Return a bitmap in which bit i is set if value i is None."""
     bitmap = 0
     for i, value in enumerate(values):
         if value is None:
@@ -326,7 +327,7 @@ def null_bitmap(values: Sequence[Any]) -> int:
 
 
 def filler(width: Fixed) -> Any:
-    """The filler of a fixed-width place whose value is null."""
+    """Return the filler that is stored in a fixed-width field for NULL."""
     return bytes(int(width.code[:-1])) if width.code.endswith("s") else 0
 
 
@@ -337,7 +338,7 @@ _COUNT: Final = struct.Struct("<I")
 
 
 def alone(oid: int) -> Variable:
-    """How one value of any type, fixed or variable, is encoded by itself."""
+    """Return the codec for a standalone value of any type, whether fixed-width or variable-width."""
     width = fixed(oid)
     if width is None:
         return variable(oid)
@@ -416,7 +417,7 @@ _RECORD: Final = Variable(_encode_record, _decode_record)
 
 ItemsEncode = Callable[[Sequence[Any]], list[bytes]]
 ItemsDecode = Callable[[bytes, int, int, bytes], Sequence[Any]]
-"""(data, offset, count, null bitmap or nothing) -> elements."""
+"""(data, offset, count, null bitmap or b"") -> elements."""
 
 
 def _null_bits(items: Sequence[Any]) -> bytes:
@@ -427,7 +428,7 @@ def _null_bits(items: Sequence[Any]) -> bytes:
 
 
 def _portions(count: int, nulls: bytes, decode: Callable[[int, int, int], Sequence[Any]]) -> Sequence[Any]:
-    """The items that `decode(first, count, null bitmap)` gives, a chunk at a time."""
+    """Decode `count` items in chunks, by calling `decode(first, count, null bitmap)` for each."""
 
     def portion(first: int) -> Sequence[Any]:
         bitmap = int.from_bytes(nulls[first // 8 : (first + CHUNK) // 8], "little")
@@ -469,7 +470,7 @@ _SHORT_BYTES: Final = 1024
 
 
 def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
-    """Where each item ends, and then the items."""
+    """Return the codec for a sequence of variable-width items: all end offsets, followed by the items."""
     encode_item, decode_item = codec
 
     def encode(elements: Sequence[Any]) -> list[bytes]:
@@ -484,7 +485,7 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
 
     def decode(data: bytes, at: int, count: int, nulls: bytes) -> Sequence[Any]:
         body = at + 4 * count
-        if not nulls and len(data) <= _SHORT_BYTES:  # the commonest array: a few tags
+        if not nulls and len(data) <= _SHORT_BYTES:  # fast path for the most common array, such as a few tags
             start, items = body, []
             for end in struct.unpack_from(f"<{count}I", data, at):
                 items.append(decode_item(data[start : body + end]))

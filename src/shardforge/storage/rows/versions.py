@@ -1,4 +1,4 @@
-"""Picks the versions that a reader sees from many rows at once, as `mvcc.newest_pairs` does one by one. PURE."""
+"""Selects the visible versions from many engine pairs at once, as a vectorized form of `mvcc.newest_pairs`. PURE."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ _TOP: Final = (1 << 64) - 1
 
 
 class Seen(NamedTuple):
-    """Rows, and how far that decides."""
+    """The visible rows of a batch, and the state needed to continue with the next batch."""
 
     keys: pa.Array
     """The user keys."""
     rows: Rows
     timestamps: npt.NDArray[np.uint64]
     last: bytes
-    """The last user key that was looked at."""
+    """The last user key examined."""
     decided: bytes
-    """The last key, if its older versions do not count any more."""
+    """The last key if its visible version was found, so that its older versions must be ignored. Otherwise b""."""
     newest: int
-    """No version that was looked at lies between this timestamp and the reader's, not even a tombstone."""
+    """No examined version, not even a tombstone, is between this timestamp and the reader's."""
 
     def taken(self, places: Any) -> Seen:
-        """The rows at these places."""
+        """Return the rows at the given indexes."""
         at = np.asarray(places, np.int64)
         return self._replace(
             keys=self.keys.take(pa.array(at)), rows=self.rows.taken(at), timestamps=self.timestamps[at]
@@ -38,22 +38,22 @@ class Seen(NamedTuple):
 
 
 def _suffixes(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
-    """The last eight bytes of each key as a number, which is smaller for a later version."""
+    """Return the last eight bytes of each key as an integer, which is smaller for a later version."""
     _, offsets, data = engine_keys.buffers()
     ends = np.frombuffer(offsets, np.int32)[engine_keys.offset + 1 :][: len(engine_keys)]
     return np.asarray(np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8], np.uint64)
 
 
 def timestamps_of(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
-    """The timestamp of each version."""
+    """Return the timestamp of each version."""
     return ~_suffixes(engine_keys) >> np.uint64(1)
 
 
 def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
-    """The places of each key's newest version up to `since`, if it is later than `after`, and of all up to `until`.
+    """Return the indexes of each key's newest version in (after, since], and of all versions in (since, until].
 
-    With `after` 0, such a newest version is left out if it is a tombstone.
-    `decided` is a key whose newest version up to `since` lies before these.
+    If `after` is 0, such a newest version is omitted if it is a tombstone. `decided` is a key whose newest version up
+    to `since` was in an earlier batch.
     """
     times, keys = _suffixes(engine_keys), pc.binary_slice(engine_keys, 1, -8)
     is_old = times >= np.uint64(_TOP - (since << 1 | 1))
@@ -65,7 +65,7 @@ def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, deci
 
 
 def tombstones_of(remembered: Pairs) -> Pairs:
-    """Remembered deletions as the tombstones that they were, as `mvcc.deletions` makes them one by one."""
+    """Convert deletion records back into tombstones, as a vectorized form of `mvcc.deletions`."""
     data, starts, _ = remembered.values
     times = np.ndarray((len(data) - 7,), ">u8", data, strides=(1,))[starts].astype(np.uint64)
     suffixes = (~(times << np.uint64(1) | np.uint64(1))).astype(">u8").view(np.uint8).reshape(-1, 8)
@@ -75,9 +75,9 @@ def tombstones_of(remembered: Pairs) -> Pairs:
 
 
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
-    """The versions that a reader at a timestamp sees, of pairs in the engine's order.
+    """Select the rows that are visible at a timestamp from pairs in engine order.
 
-    `decided`: as the call before told.
+    `decided` is the value that the previous call returned.
     """
     times = _suffixes(pairs.keys)
     is_seen = times >= np.uint64(_TOP - (timestamp << 1 | 1))
@@ -88,7 +88,7 @@ def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
     found = Seen(keys, pairs.values, stamps, last, last if is_seen[-1] else b"", min(int(stamps.max()), timestamp))
     again = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
     if keys[0].as_py() == decided or again.any() or not (is_seen & is_row).all():
-        key = np.concatenate((np.array([keys[0].as_py() != decided], np.int64), ~again)).cumsum()  # 0: the one before
+        key = np.concatenate((np.array([keys[0].as_py() != decided], np.int64), ~again)).cumsum()  # 0 is `decided`
         places = np.flatnonzero(is_seen & (key > 0))
         newest = places[np.diff(key[places], prepend=0) > 0]
         return found.taken(newest[is_row[newest]])

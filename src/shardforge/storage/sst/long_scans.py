@@ -1,8 +1,8 @@
-"""Long spans of an engine's copy as columns, from its files where that is quicker.
+"""Reads long spans of an engine's checkpoint as columns, directly from its SST files where that is faster.
 
-The versions of one key may lie in several files. So the files are read side by side, each up to a key that all of them
-have reached. What they have up to there counts, unless something is removed there, written twice, or stored in
-pieces. Then the engine is asked for that stretch, as it knows what is newer.
+The versions of one key may be in several files, so the files are merged range by range, each time up to a key that all
+of them have reached. The merged pairs are used as they are, unless the range contains a deletion, a duplicate key or a
+value stored in pieces. Such a range is read through the engine, which knows which entry is newer.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ log = logging.getLogger("shardforge.storage")
 
 
 def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | None = None) -> Iterator[Pairs]:
-    """The pairs of the span in key order; `size` at a time where the engine is asked.
+    """Iterate over the span's pairs in key order. Ranges that are read through the engine come `size` pairs at a time.
 
-    With `after`, the span has only versions, and only those later than `after` are right. Of the others some may be
-    missing, and removed ones may appear. The files note their newest timestamps meanwhile (`newest`).
+    With `after`, the span must contain only versions, and only those later than `after` are guaranteed correct. Older
+    ones may be missing, and deleted ones may appear. The scan also records each file's newest timestamp (`newest`).
     """
     at, read = start, _of_files(copy, start, end, after)
     while True:
@@ -41,13 +41,13 @@ def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | 
             found = _merged(parts) if is_plain else None
         except StopIteration:
             return
-        except Exception as error:  # noqa: BLE001 - RocksDB reads its files in any case, and says if they are damaged
+        except Exception as error:  # noqa: BLE001 - fall back to RocksDB, which reports any corruption
             if not isinstance(error, UnusualError):
-                log.warning("the quick reader of data files failed, and RocksDB reads them instead: %r", error)
+                log.warning("the direct reader of data files failed, falling back to RocksDB: %r", error)
             break
         if found is not None:
             yield found
-        elif after:  # a scan would also read the files that were passed over
+        elif after:  # a scan would also read the skipped files
             yield from in_columns(_later(copy.engine, parts, after), size)
         else:
             yield from _asked(copy.engine, at, last + b"\x00", size)
@@ -60,7 +60,7 @@ def _asked(engine: Engine, start: bytes, end: bytes, size: int) -> Iterator[Pair
 
 
 def _later(engine: Engine, parts: Sequence[Pairs], after: int) -> Iterator[Pair]:
-    """What the engine has under those keys of the parts that are later than `after`."""
+    """Look up in the engine those keys of the parts that are later than `after`."""
     later = [part.keys.filter(pa.array(timestamps_of(part.keys) > np.uint64(after))) for part in parts]
     for key in sorted({key for keys in later for key in keys.to_pylist()}):
         if (value := engine.get(key)) is not None:
@@ -68,13 +68,13 @@ def _later(engine: Engine, parts: Sequence[Pairs], after: int) -> Iterator[Pair]
 
 
 def in_columns(pairs: Iterator[Pair], size: int) -> Iterator[Pairs]:
-    """Turn pairs into columns, `size` at a time, or fewer where they are large."""
+    """Convert pairs to columns, `size` at a time, or fewer if they are large."""
     while batch := some(pairs, size):
         yield pairs_of(batch)
 
 
 def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
-    """Yield what `side_by_side` does, and whether no stub and no removed span lies there. Raises: UnusualError."""
+    """Like `side_by_side`, and also yield whether the range has no stub or range tombstone. Raises UnusualError."""
     if copy.files is None:
         raise UnusualError
     tables = [(file, Table(file.path)) for file in copy.files if file.first < end and start <= file.last]
@@ -92,7 +92,7 @@ def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterat
 
 
 def side_by_side(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[tuple[list[Pairs], bytes]]:
-    """Yield what some sorted sources have up to a key, and that key. Each source comes with a bound below its keys."""
+    """Advance sorted sources in lockstep, yielding their pairs up to a key, and that key. Each has a lower bound."""
     waiting = sorted(sources, key=lambda source: source[0], reverse=True)
     reading: list[_FileReader] = []
     while True:
@@ -109,27 +109,27 @@ def side_by_side(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[t
 
 
 class _FileReader:
-    """One file."""
+    """A buffered reader over the pairs of one file."""
 
     def __init__(self, source: Iterator[Pairs]) -> None:
         self._source = source
         self._found: Pairs | None = None
 
     def more(self) -> bool:
-        """Whether there is something left, which is at hand then."""
+        """Whether any pairs remain. Refills the buffer if necessary."""
         if self._found is None or not len(self._found.keys):
             self._found = next(self._source, None)
         return self._found is not None
 
     @property
     def last(self) -> bytes:
-        """The last key at hand."""
+        """The last buffered key."""
         assert self._found is not None, "there is more"
         last: bytes = self._found.keys[-1].as_py()
         return last
 
     def taken(self, last: bytes) -> Pairs:
-        """Take the pairs that are at hand, up to a key."""
+        """Remove and return the buffered pairs up to and including `last`."""
         found = self._found
         assert found is not None, "there is more"
         count = len(found.keys) if last == self.last else found.below(last + b"\x00")
@@ -138,7 +138,7 @@ class _FileReader:
 
 
 def _merged(parts: Sequence[Pairs]) -> Pairs | None:
-    """Parts of several files as one; None: only the engine knows what counts."""
+    """Merge parts of several files. Return None if only the engine can determine which entries are live."""
     if not all(part.plain for part in parts):
         return None
     found = in_order(parts)
@@ -147,7 +147,7 @@ def _merged(parts: Sequence[Pairs]) -> Pairs | None:
 
 
 def in_order(parts: Sequence[Pairs]) -> Pairs:
-    """Merge some sorted parts."""
+    """Merge sorted parts."""
     if len(parts) == 1:
         return parts[0]
     keys, values = pa.concat_arrays([part.keys for part in parts]), joined_rows([part.values for part in parts])

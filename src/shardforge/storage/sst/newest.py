@@ -1,8 +1,9 @@
-"""The newest timestamp in one of RocksDB's files, by which an incremental backup passes the file over.
+"""Records the newest timestamp in each SST file, so that an incremental backup can skip older files.
 
-RocksDB's binding cannot collect it while a file is written. So the first backup that reads all versions of a file notes
-it in an extended attribute. A file never changes, and all links to it share the attribute. So the note outlives a
-restart and a split, and ends with its file. Without the attribute, as on a file system that has none, the file is read.
+RocksDB's Python binding cannot collect this while a file is written. So the first backup that reads all versions of a
+file stores it in an extended attribute. Files are immutable, and all hard links share the attribute, so it survives
+restarts and splits, and disappears with its file. If the attribute is missing, for example because the file system has
+no extended attributes, the file is read.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def versions_unless_older(file: CopiedFile, table: Table, start: bytes, end: byt
         return
     newest = 0
     for pairs in table.pairs(start, end):
-        newest = max(newest, int(timestamps_of(pairs.keys).max()))  # a removal counts as the version that it removes
+        newest = max(newest, int(timestamps_of(pairs.keys).max()))  # a deletion has its version's timestamp
         yield pairs
     if known == INFINITY and not _has_versions_outside(file, table, start, end):
         _note(file.path, newest)
@@ -48,13 +49,13 @@ def _has_versions_outside(file: CopiedFile, table: Table, start: bytes, end: byt
 
 
 def _contents(path: Path) -> bytes:
-    """Tells a file from another one that somebody has copied over it, which leaves the attribute in place."""
+    """Return a fingerprint that detects a file being overwritten by a copy, which leaves the attribute in place."""
     facts = path.stat()
     return b"%d %d " % (facts.st_size, facts.st_mtime_ns)
 
 
 def _noted(path: Path) -> int:
-    """The timestamp that was noted, or INFINITY."""
+    """Return the recorded timestamp, or INFINITY if there is none."""
     if sys.platform != "linux":
         return INFINITY
     try:
@@ -69,4 +70,4 @@ def _note(path: Path, newest: int) -> None:
         try:
             os.setxattr(path, _ATTRIBUTE, b"%b%d" % (_contents(path), newest))
         except OSError as error:
-            log.debug("the newest timestamp of a file is not noted: %s", error)
+            log.debug("could not record the newest timestamp of a file: %s", error)

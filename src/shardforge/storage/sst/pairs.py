@@ -1,7 +1,8 @@
-"""Neighbouring pairs of an engine as columns, and how blocks of RocksDB's files become such columns. PURE.
+"""Represents consecutive engine pairs as columns, and decodes blocks of SST files into that form. PURE.
 
-A block holds its pairs one after the other. Each key leaves out what it has in common with the one before it, except at
-*restarts*, every sixteenth pair. So one step takes one pair of each stretch between two restarts, of many blocks.
+A block stores its pairs sequentially. Each key omits the prefix that it shares with the previous key, except at
+*restart points*, which occur every sixteenth pair. The decoder is vectorized across the restart intervals of many
+blocks: each step decodes one pair from every interval.
 """
 
 from __future__ import annotations
@@ -19,53 +20,53 @@ from shardforge.storage.rows.rowblocks import Mask, Rows, binary, of_matrix, row
 
 _KEY_BYTES_MAX: Final = 512
 _PADDING: Final = _KEY_BYTES_MAX + 8
-"""Zeros behind the last block. They are read as a pair too: a head, and then as many bytes as the longest key has."""
+"""Zero padding after the last block. It is decoded as a pair too, so it must cover a header and the longest key."""
 _TRAILER: Final = 8
-"""Behind each key in a block: the kind of the entry, and its number."""
+"""The size of the trailer after each key in a block, which holds the entry's type and sequence number."""
 _PUT: Final = 1
 _HASHED: Final = 1 << 31
-"""Marks the number of restarts where an index of hashes follows them."""
+"""This bit is set in the restart count if the block has a hash index."""
 _LONG_HEAD: Final = np.uint64(0x80_80_80)
 _FIRST_BYTES: Final = np.tri(_KEY_BYTES_MAX + 1, _KEY_BYTES_MAX, -1, np.uint8).view(np.uint64) * np.uint64(0xFF)
-"""Masks by a number of bytes: words with that many bytes set."""
+"""Row n is a mask, in 64-bit words, whose first n bytes are set."""
 
 Places = npt.NDArray[np.int64]
 
 
 class UnusualError(Exception):
-    """A file has a form that only RocksDB itself can read."""
+    """A file has a format that only RocksDB itself can read."""
 
 
 class Pairs(NamedTuple):
-    """Pairs in the order of their keys."""
+    """Engine pairs in key order, in columnar form."""
 
     keys: pa.Array
-    """Binary."""
+    """An Arrow binary array."""
     values: Rows
     plain: bool = True
-    """Whether all are pairs, and none says that a key was removed."""
+    """Whether all entries are puts, with no deletions."""
 
     def part(self, start: int, end: int) -> Pairs:
-        """Some of them."""
+        """Return a contiguous slice of the pairs."""
         return self._replace(keys=self.keys[start:end], values=self.values.part(start, end))
 
     def below(self, key: bytes) -> int:
-        """How many have smaller keys."""
+        """Return the number of pairs whose keys are smaller than `key`."""
         return bisect_left(self.keys, key, key=lambda stored: stored.as_py())
 
 
 def pairs_of(pairs: Sequence[Pair]) -> Pairs:
-    """Turn pairs into columns."""
+    """Convert pairs to columns."""
     keys, values = zip(*pairs, strict=True)
     return Pairs(binary(keys), rows_of(values))
 
 
 def pairs_in(blocks: Sequence[bytes]) -> Pairs:
-    """The pairs of neighbouring blocks. Raises: UnusualError."""
+    """Decode the pairs of consecutive blocks. Raises UnusualError."""
     data = np.frombuffer(b"".join([*blocks, bytes(_PADDING)]), np.uint8)
     ends = np.cumsum(np.fromiter(map(len, blocks), np.int64, len(blocks)))
     starts, limits = _stretches(data, ends)
-    nowhere = int(ends[-1])  # nothing but zeros: a pair without bytes
+    nowhere = int(ends[-1])  # the zero padding decodes as an empty pair
     steps: list[tuple[Mask, Places, Places, Places, Places, Places]] = []
     at = starts
     while (active := at < limits).any():
@@ -95,7 +96,7 @@ def _gathered(data: npt.NDArray[np.uint8], kind: str, at: Places) -> npt.NDArray
 
 
 def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Places]:
-    """Where each stretch begins and ends."""
+    """Return the start and end offsets of each restart interval."""
     counts = _gathered(data, "<u4", ends - 4).astype(np.int64)
     if (counts >= _HASHED).any() or not counts.all():
         raise UnusualError
@@ -110,7 +111,7 @@ def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Place
 
 
 def _head(data: npt.NDArray[np.uint8], at: Places) -> tuple[Places, Places, Places, Places]:
-    """Bytes that a key has in common with the last one, others, bytes of the value; and where the others are."""
+    """Decode entry headers: the shared key length, unshared key length, value length, and offset of the key bytes."""
     head = _gathered(data, "<u8", at)
     if not (head & _LONG_HEAD).any():
         low = np.uint64(0x7F)
@@ -130,7 +131,7 @@ def _head(data: npt.NDArray[np.uint8], at: Places) -> tuple[Places, Places, Plac
 def _keys(
     data: npt.NDArray[np.uint8], steps: Sequence[tuple[Places, Places]], places: Places, lengths: Places
 ) -> tuple[pa.Array, bool]:
-    """The keys without their trailers, and whether all entries are pairs."""
+    """Return the keys without their trailers, and whether all entries are puts."""
     width = int(lengths.max())
     if width > _KEY_BYTES_MAX:
         raise UnusualError
@@ -138,7 +139,7 @@ def _keys(
     whole: list[npt.NDArray[np.uint64]] = []
     first_bytes = np.ascontiguousarray(_FIRST_BYTES[:, :words])
     for shared, key in steps:
-        # What is in common is in the last key, and as many bytes are before the others here.
+        # Read from `shared` bytes before the key's suffix, and then overwrite those bytes with the previous key's.
         found = _gathered(data, f"V{8 * words}", key - shared).view(np.uint64).reshape(-1, words)
         if whole:
             found ^= (found ^ whole[-1]) & first_bytes.take(shared, axis=0)

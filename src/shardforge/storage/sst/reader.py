@@ -1,7 +1,7 @@
-"""RocksDB's files of sorted pairs, read by many blocks at once.
+"""Reads RocksDB's SST files directly, many blocks at a time.
 
-RocksDB gives them one pair at a time, which takes Python about a microsecond each. Only its usual format is read here,
-and every checksum is compared: whatever is unusual, or damaged, is left to RocksDB, which says what is wrong with it.
+RocksDB returns one pair per call, which costs Python about a microsecond each. This reader supports only the usual
+format, and verifies every checksum. Anything unusual or corrupt is left to RocksDB, which reports the actual error.
 
 Source: RocksDB's wiki, "Rocksdb BlockBasedTable Format", and table/format.cc of RocksDB 9, at format version 5.
 """
@@ -22,24 +22,24 @@ from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_in
 
 _FOOTER_BYTES: Final = 53
 _TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)
-"""The version of the format, and the mark of such files."""
+"""The format version and magic number at the end of the file."""
 _XXH3: Final = 4
 _SPREAD: Final = 0x6B90_83D9
-"""How the kind of a block counts in its checksum."""
+"""The multiplier with which a block's compression type is mixed into its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
-"""A block's trailer: its kind, which says how it is compressed, and the checksum."""
+"""A block's trailer: its compression type and its checksum."""
 _KEY_TRAILER: Final = 8
-"""Behind each key in a block: the kind of the entry, and its number."""
+"""The size of the trailer after each key in a block, which holds the entry's type and sequence number."""
 _PUT: Final = 1
 _BEHIND_ALL: Final = b"\xff\xff"
 _SNAPPY: Final = 1
 _CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
-"""This many blocks of 16 KB are read at once. Fewer are hardly quicker to read than pair by pair."""
+"""Number of 16 KB blocks to read at once. With fewer, this is barely faster than reading pair by pair."""
 _BYTES_AT_ONCE: Final = 4 << 20
-"""Blocks of long values are fewer."""
+"""Limits the number of blocks read at once when values are large."""
 
-_INDEX: Final = {  # as it is read here: complete keys, and places without their lengths
+_INDEX: Final = {  # the supported index: full keys, and handles without a length prefix
     b"rocksdb.index.key.is.user.key": b"\x01",
     b"rocksdb.index.value.is.delta.encoded": b"\x01",
 }
@@ -49,14 +49,14 @@ _TWO_LEVELS: Final = struct.pack("<I", 2)
 
 
 class _Place(NamedTuple):
-    """Where a block is."""
+    """The offset and size of a block, which RocksDB calls a block handle."""
 
     start: int
     size: int
 
 
 class Table:
-    """One file."""
+    """One memory-mapped SST file."""
 
     def __init__(self, path: Path) -> None:
         """Raises: UnusualError."""
@@ -73,16 +73,16 @@ class Table:
         self._parts = {key: _place(value, 0)[0] for key, value in _entries(self._block(self._meta))}
 
     def properties(self) -> dict[bytes, bytes]:
-        """The file's properties."""
+        """Return the file's properties."""
         return dict(_entries(self._block(self._parts[b"rocksdb.properties"])))
 
     def removed(self) -> list[tuple[bytes, bytes]]:
-        """The spans that this file removes from older ones."""
+        """Return the spans of the file's range tombstones."""
         place = self._parts.get(b"rocksdb.range_del")
         return [] if place is None else [(key[:-8], end) for key, end in _entries(self._block(place))]
 
     def pairs(self, start: bytes, end: bytes) -> Iterator[Pairs]:
-        """The entries with start <= key < end. Raises: UnusualError."""
+        """Iterate over the entries with start <= key < end. Raises UnusualError."""
         lasts, places = self._indexed_blocks(start, end)
         at, behind = bisect_left(lasts, start), bisect_left(lasts, end) + 1
         while at < min(behind, len(places)):
@@ -97,13 +97,13 @@ class Table:
                 yield found.part(first, last)
 
     def block_sizes(self, start: bytes, end: bytes) -> list[tuple[bytes, int]]:
-        """An upper bound of the keys, and the stored size, of each block that may have keys of a span."""
+        """Return an upper key bound and the stored size for each block that may overlap a span."""
         lasts, places = self._indexed_blocks(start, end)
         wanted = slice(bisect_left(lasts, start), bisect_left(lasts, end) + 1)
         return [(last, place.size) for last, place in zip(lasts[wanted], places[wanted], strict=True)]
 
     def data_bytes(self) -> tuple[int, int]:
-        """The bytes of all keys and values, and the bytes that their blocks take in the file."""
+        """Return the total size of all keys and values, and the size of their blocks in the file."""
         kept = self.properties()
         keys, values, count, stored = (
             _number(kept[b"rocksdb." + name], 0)[0]
@@ -112,18 +112,18 @@ class Table:
         return keys - _KEY_TRAILER * count + values, stored
 
     def blocks(self) -> list[tuple[bytes, _Place]]:
-        """An upper bound of the keys, and the place, of each block of pairs. Raises: UnusualError."""
+        """Return an upper key bound and the location for each data block. Raises UnusualError."""
         return list(zip(*self._indexed_blocks(b"", _BEHIND_ALL), strict=True))
 
     def pair_sizes(self, places: Sequence[_Place]) -> Iterator[tuple[bytes, int]]:
-        """The key and the bytes of each pair in some blocks, without removals. Raises: UnusualError."""
+        """Iterate over the key and size of each pair in the given blocks, skipping deletions. Raises UnusualError."""
         for block in self._blocks(places):
             for key, value in _entries(block):
                 if key[-_KEY_TRAILER] == _PUT:
                     yield key[:-_KEY_TRAILER], len(key) - _KEY_TRAILER + len(value)
 
     def check(self) -> None:
-        """Compare the checksums of all blocks, and see that they make up the whole file. Raises: UnusualError."""
+        """Verify the checksums of all blocks, and that the blocks cover the whole file. Raises UnusualError."""
         kind = self.properties().get(_INDEX_KIND)
         places = [self._meta, self._index, *self._parts.values()]
         for name, place in self._parts.items():
@@ -143,7 +143,7 @@ class Table:
             raise UnusualError
 
     def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
-        """Like `_indexed`, for at least the blocks that may have keys of a span. Raises: UnusualError."""
+        """Like `_indexed`, for at least the blocks that may overlap a span. Raises UnusualError."""
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
             raise UnusualError
@@ -161,7 +161,7 @@ class Table:
         return next(self._blocks([place]))
 
     def _blocks(self, places: Sequence[_Place]) -> Iterator[bytes]:
-        """Some blocks as they were before they were compressed. Raises: UnusualError."""
+        """Read, verify and decompress blocks. Raises UnusualError."""
         data = memoryview(self._file)
         for start, size in places:
             end = start + size
@@ -176,7 +176,7 @@ class Table:
         if kind not in _CODECS:
             raise UnusualError
         size, behind = _number(self._file, start)
-        packed = memoryview(self._file)[start if kind == _SNAPPY else behind : end]  # Snappy's format has the size too
+        packed = memoryview(self._file)[start if kind == _SNAPPY else behind : end]  # Snappy's format includes the size
         data: bytes = pa.Codec(_CODECS[kind]).decompress(packed, size, asbytes=True)
         return data
 
@@ -186,7 +186,7 @@ def _checksum(block: bytes | memoryview, kind: int) -> int:
 
 
 def _number(data: bytes | mmap.mmap, at: int) -> tuple[int, int]:
-    """A number in pieces of seven bits, and where it ends."""
+    """Decode a varint, and return it with its end offset."""
     found = shift = 0
     while (byte := data[at]) > 0x7F:
         found |= (byte & 0x7F) << shift
@@ -201,7 +201,7 @@ def _place(data: bytes, at: int) -> tuple[_Place, int]:
 
 
 def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The pairs of a small block."""
+    """Iterate over the entries of a small block."""
     end = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
     at, key = 0, b""
     while at < end:
@@ -215,7 +215,10 @@ def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _indexed(block: bytes) -> tuple[list[bytes], list[_Place]]:
-    """The bound and the place of each block of pairs. No key of the block exceeds its bound, and all later keys do."""
+    """Decode an index block into bounds and locations.
+
+    A block's keys are at most its bound, and later keys exceed it.
+    """
     end = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
     at, lasts, places = 0, [], []
     while at < end:

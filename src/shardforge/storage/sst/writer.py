@@ -1,7 +1,8 @@
-"""Sorted files of an engine's pairs, made away from the engine and linked into it whole.
+"""Builds sorted files of engine pairs outside the engine, and ingests them into it whole.
 
-RocksDB links files of its own format, *tables*. A memory engine reads plain pairs, whose bytes follow from the pairs
-alone, so that simulated runs repeat to the byte. Each engine takes both, because the nodes of a cluster may differ.
+RocksDB ingests files in its own SST format, called *tables*. The in-memory engine reads a *plain* format whose bytes
+depend only on the pairs, so that simulations are exactly reproducible. Each engine accepts both formats, because the
+nodes of a cluster may use different engines.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from shardforge.storage.files import sync_whole
 from shardforge.storage.rocksdb import waits
 
 _PLAIN: Final = b"shardforge pairs"
-"""The first bytes of a file of plain pairs."""
+"""The magic bytes at the start of a file in the plain format."""
 _LENGTHS: Final = struct.Struct("<II")
 _LINKED: Final = "linked.tmp"
 BLOCK_SIZE: Final = 16 << 10
@@ -29,7 +30,7 @@ _BLOOM_BITS_PER_KEY: Final = 10
 
 
 def plain_pairs(keys: Iterable[bytes], values: Iterable[bytes]) -> bytes:
-    """A file of plain pairs; the keys ascend."""
+    """Encode pairs in the plain format. The keys must be ascending."""
     parts = [_PLAIN]
     for key, value in zip(keys, values, strict=True):
         parts += (_LENGTHS.pack(len(key), len(value)), key, value)
@@ -37,39 +38,39 @@ def plain_pairs(keys: Iterable[bytes], values: Iterable[bytes]) -> bytes:
 
 
 def table_options(*, filtered: bool = True) -> rocksdict.BlockBasedOptions:
-    """How tables are built, wherever they are. `filtered`: they say quickly that they do not have a key."""
+    """Return the table options, which are shared by engines and writers. `filtered` adds a Bloom filter."""
     table = rocksdict.BlockBasedOptions()
     table.set_block_size(BLOCK_SIZE)
     if filtered:
         table.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
-        # A whole filter of two million keys is more than a part of the cache holds, and each look would read it again.
+        # An unpartitioned filter of two million keys exceeds one cache shard, so every lookup would reread it.
         table.set_partition_filters(True)
-        table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())  # such filters need it
+        table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())  # partitioned filters require this
     table.set_format_version(5)
     return table
 
 
 def _options() -> rocksdict.Options:
     options = rocksdict.Options(raw_mode=True)
-    options.set_block_based_table_factory(table_options(filtered=False))  # nobody asks for a version by its whole key
+    options.set_block_based_table_factory(table_options(filtered=False))  # versions are never read by exact key
     options.set_compression_type(rocksdict.DBCompressionType.lz4())
     return options
 
 
 class TableWriter:
-    """A file of RocksDB's under way."""
+    """Writes one SST file."""
 
     def __init__(self, path: Path) -> None:
         self._writer = rocksdict.SstFileWriter(_options())
         self._writer.open(str(path))
 
     def add(self, keys: Iterable[bytes], values: Iterable[bytes]) -> None:
-        """Add pairs; all keys ascend. About half a microsecond each."""
+        """Append pairs, whose keys must be ascending. Each takes about half a microsecond."""
         deque(map(self._writer.__setitem__, keys, values), 0)
 
     @property
     def size(self) -> int:
-        """Bytes written so far."""
+        """The number of bytes written so far."""
         return self._writer.file_size()
 
     def finish(self) -> None:
@@ -78,20 +79,20 @@ class TableWriter:
 
 
 def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes]) -> None:
-    """Put the pieces of a sorted file together in the database's folder, and have it link the file."""
+    """Assemble the pieces of a sorted file in the database's directory, and ingest the file."""
     path = folder / _LINKED
-    path.unlink(missing_ok=True)  # a crash may have left a second name of a linked file
+    path.unlink(missing_ok=True)  # a crash may have left a hard link to an ingested file
     try:
         _write_table(path, pieces)
         with path.open("rb") as file:
-            sync_whole(file.fileno())  # RocksDB would, with the interpreter held
+            sync_whole(file.fileno())  # RocksDB would do this while holding the GIL
         waits.link(database, path)
     finally:
         path.unlink(missing_ok=True)
 
 
 def link_file(database: rocksdict.Rdict, folder: Path, file: Path) -> bool:
-    """Have the database link a synced file under a second name; False: it has plain pairs, and has to be converted."""
+    """Ingest a synced file through a hard link. Return False if it is in the plain format and must be converted."""
     with file.open("rb") as opened:
         if opened.read(len(_PLAIN)) == _PLAIN:
             return False
@@ -119,7 +120,7 @@ def _write_table(path: Path, pieces: Iterable[bytes]) -> None:
 
 
 def read_pairs(data: bytes) -> list[Pair]:
-    """The pairs of a sorted file."""
+    """Decode the pairs of a sorted file in either format."""
     if not data.startswith(_PLAIN):
         return _pairs_of_table(data)
     pairs: list[Pair] = []
@@ -133,7 +134,7 @@ def read_pairs(data: bytes) -> list[Pair]:
 
 
 def _pairs_of_table(data: bytes) -> list[Pair]:
-    """RocksDB reads tables only as parts of a database."""
+    """Read an SST file through a temporary database, because RocksDB cannot read one on its own."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "table")
         path.write_bytes(data)

@@ -1,4 +1,4 @@
-"""The bytes of a shard's log files. PURE.
+"""Defines the on-disk format of a shard's Raft log. PURE.
 
     segment  = header record*
     header   = magic:6 sequence:8 previous:8 previous_end:8 crc32c:4                       (34 bytes)
@@ -8,16 +8,17 @@
     kind  payload
     E     index:8 term:8 data       an entry; replaces every entry from its index on
     H     term:8 vote:8 commit:8    the hard state
-    C     index:8                   entries from the index on are void
-    B     index:8 term:8            entries up to this one are dropped; all of them if it is not in the log
-    S     index:8 term:8            first in each segment: the log ends at this entry here
+    C     index:8                   entries from the index on are discarded
+    B     index:8 term:8            entries up to this one are dropped; all are dropped if it is not in the log
+    S     index:8 term:8            first record of each segment: the log's last entry at this point
 
-The kind is a small letter in the first record of a write. A write begins when the one before it is synced, so what is
-before such a record was durable. Segments of format 1 have capital letters only.
+The kind is lowercase in the first record of each write. A write starts only after the previous one is synced, so
+everything before such a record was durable. Segments of format 1 use only uppercase kinds.
 
-Little-endian. A header names the segment before it and where that one ends, so every byte that counts in
-any segment but the last is known. A record's CRC covers its place (sequence, offset), kind and payload:
-neither an old record nor one inside user data passes for one. The mark is the durable end.
+All integers are little-endian. A header names the previous segment and its end offset, so the valid length of every
+segment but the last is known. A record's CRC covers its position (sequence and offset), kind and payload, so neither a
+stale record nor one embedded in user data can be mistaken for a valid one. The *mark* records the durable end of the
+log.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ _LETTERS: Final = {letter: kind for kind in _KINDS for letter in (kind, kind.low
 
 
 class HardState(NamedTuple):
-    """The state that a Raft voter must not forget; vote 0 is none."""
+    """The state that a Raft voter must persist. A vote of 0 means none."""
 
     term: int
     vote: int
@@ -63,41 +64,41 @@ class HardState(NamedTuple):
 
 
 class Header(NamedTuple):
-    """A segment's number, and where the one before it ends (both 0 for the first)."""
+    """A segment's sequence number, and the number and end offset of the previous one (both 0 for the first)."""
 
     sequence: int
     previous: int
     previous_end: int
     tells_writes: bool = True
-    """Whether its records tell where a write began."""
+    """Whether the segment's records mark the start of each write."""
 
 
 class Mark(NamedTuple):
-    """Everything before `offset` in segment `sequence`, and in those before it, was durable."""
+    """Everything before `offset` in segment `sequence`, and in all earlier segments, was durable."""
 
     sequence: int
     offset: int
 
 
 class LogRecord(NamedTuple):
-    """One intact record; it takes up [offset, end) of its segment."""
+    """One intact record, which occupies [offset, end) of its segment."""
 
     offset: int
     end: int
     kind: bytes
     payload: bytes
     begins: bool
-    """Whether a write began with it: everything before it was durable by then."""
+    """Whether this record started a write, which proves that everything before it was durable."""
 
 
 def pack_header(header: Header) -> bytes:
-    """A segment's first bytes."""
+    """Encode a segment's header."""
     body = _HEADER.pack(HEADER_MAGIC, *header[:3], 0)[:-4]
     return body + _CHECKSUM.pack(crc32c(body))
 
 
 def unpack_header(data: bytes) -> Header | None:
-    """The header that `data` begins with, if it is intact."""
+    """Decode the header at the start of `data`, or return None if it is not intact."""
     if len(data) < HEADER_SIZE:
         return None
     magic, sequence, previous, previous_end, checksum = _HEADER.unpack_from(data)
@@ -107,13 +108,13 @@ def unpack_header(data: bytes) -> Header | None:
 
 
 def pack_mark(mark: tuple[int, int]) -> bytes:
-    """The whole content of the mark file."""
+    """Encode the contents of the mark file."""
     body = _PAIR.pack(mark[0], mark[1])
     return body + _CHECKSUM.pack(crc32c(body))
 
 
 def unpack_mark(data: bytes) -> Mark | None:
-    """The mark, if it is intact."""
+    """Decode the mark, or return None if it is not intact."""
     if len(data) != MARK_SIZE:
         return None
     sequence, offset, checksum = _MARK.unpack(data)
@@ -121,7 +122,7 @@ def unpack_mark(data: bytes) -> Mark | None:
 
 
 def pack_record(sequence: int, offset: int, kind: bytes, payload: bytes, *, begins: bool = False) -> bytes:
-    """A record for exactly this place."""
+    """Encode a record. It is valid only at this exact sequence and offset."""
     letter = kind.lower() if begins else kind
     checksum = crc32c(_PLACE.pack(sequence, offset, letter) + payload)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload), checksum) + payload
@@ -130,14 +131,14 @@ def pack_record(sequence: int, offset: int, kind: bytes, payload: bytes, *, begi
 def pack_record_head(
     sequence: int, offset: int, kind: bytes, payload: bytes, body: bytes, *, begins: bool = False
 ) -> bytes:
-    """Pack the head of a record whose payload goes on with `body`, up to where that begins."""
+    """Encode a record whose payload continues with `body`, up to but not including `body`."""
     letter = kind.lower() if begins else kind
     checksum = extended(crc32c(_PLACE.pack(sequence, offset, letter) + payload), body)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload) + len(body), checksum) + payload
 
 
 def unpack_record(data: bytes, sequence: int, offset: int, at: int) -> LogRecord | None:
-    """The record at data[at:], which is at `offset` in its segment, if it is intact."""
+    """Decode the record at data[at:], which is at `offset` in its segment. Return None if it is not intact."""
     if len(data) - at < FRAME_SIZE:
         return None
     magic, letter, length, checksum = _FRAME.unpack_from(data, at)
@@ -152,7 +153,7 @@ def unpack_record(data: bytes, sequence: int, offset: int, at: int) -> LogRecord
 
 
 def records(data: bytes, sequence: int) -> Iterator[LogRecord]:
-    """The intact records of a whole segment, up to the first that is not."""
+    """Iterate over the records of a whole segment, stopping at the first that is not intact."""
     at = HEADER_SIZE
     while (found := unpack_record(data, sequence, at, at)) is not None:
         yield found
@@ -160,7 +161,7 @@ def records(data: bytes, sequence: int) -> Iterator[LogRecord]:
 
 
 def next_intact(data: bytes, sequence: int, after: int) -> LogRecord | None:
-    """The first intact record of a segment that begins after offset `after`."""
+    """Return the first intact record of a segment that starts after offset `after`."""
     at = data.find(RECORD_MAGIC, after + 1)
     while at >= 0:
         found = unpack_record(data, sequence, at, at)
@@ -171,12 +172,12 @@ def next_intact(data: bytes, sequence: int, after: int) -> LogRecord | None:
 
 
 def pack_entry(index: int, term: int, data: bytes) -> bytes:
-    """The payload of an ENTRY."""
+    """Encode the payload of an ENTRY record."""
     return _PAIR.pack(index, term) + data
 
 
 def unpack_entry(payload: bytes) -> tuple[int, int, bytes]:
-    """(index, term, data) of an ENTRY."""
+    """Decode an ENTRY record as (index, term, data)."""
     index, term = _PAIR.unpack_from(payload)
     return index, term, payload[16:]
 
@@ -188,11 +189,11 @@ pack_index = _ONE.pack
 
 
 def unpack_hard(payload: bytes) -> HardState:
-    """The hard state of a HARD record."""
+    """Decode the hard state of a HARD record."""
     return HardState(*_HARD.unpack(payload))
 
 
 def unpack_index(payload: bytes) -> int:
-    """The index of a CUT."""
+    """Decode the index of a CUT record."""
     index: int = _ONE.unpack(payload)[0]
     return index

@@ -1,7 +1,8 @@
-"""Where each entry of a log is: terms and places by index, in flat arrays. PURE.
+"""Keeps the in-memory index of a Raft log: the term and file location of each entry, in flat arrays. PURE.
 
-Also the replay rules of the log's records, so that a live log and a recovered one cannot differ.
-Invariant: the log holds indexes base + 1 to last without a gap, and terms never decrease.
+It also implements the effect of each kind of record, so that a live log and a recovered one cannot differ.
+
+Invariant: the log holds the indexes from base + 1 to last without a gap, and terms never decrease.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ READ_SIZE: Final = limits.declare(__name__, "READ_SIZE", 1 << 20, small=300)
 
 
 class Place(NamedTuple):
-    """Where an entry's record is. Sequence 0: not written yet."""
+    """The location of an entry's record. Sequence 0 means that it is not written yet."""
 
     sequence: int
     offset: int
     size: int
 
     def covers(self, other: Place) -> bool:
-        """Whether the bytes of another place are among this one's."""
+        """Whether this byte range contains the other one."""
         ends = self.offset + self.size, other.offset + other.size
         return self.sequence == other.sequence and self.offset <= other.offset and ends[1] <= ends[0]
 
 
 class LogIndex:
-    """Terms and places of the live entries; `base_term` is -1 while it is not known."""
+    """The terms and locations of the live entries. `base_term` is -1 while it is unknown."""
 
     __slots__ = ("_offsets", "_sequences", "_sizes", "_terms", "base_index", "base_term", "hard")
 
@@ -46,11 +47,11 @@ class LogIndex:
 
     @property
     def last_index(self) -> int:
-        """The newest entry's index; the base's if there is none."""
+        """The index of the newest entry, or the base index if the log is empty."""
         return self.base_index + len(self._terms)
 
     def term(self, index: int) -> int | None:
-        """The entry's term; the base's too; None outside."""
+        """Return the term of an entry or of the base, or None if the index is outside the log."""
         if index == self.base_index:
             return self.base_term
         if not self.base_index < index <= self.last_index:
@@ -58,23 +59,23 @@ class LogIndex:
         return self._terms[index - self.base_index - 1]
 
     def copy_of_terms(self) -> LogIndex:
-        """A copy of the present indexes and terms, without places."""
+        """Return a copy of the current indexes and terms, without locations."""
         copy = LogIndex(self.base_index, self.base_term)
         copy._terms = self._terms[:]
         return copy
 
     def place(self, index: int) -> Place:
-        """Where the live entry `index` is."""
+        """Return the location of the live entry `index`."""
         at = index - self.base_index - 1
         return Place(self._sequences[at], self._offsets[at], self._sizes[at])
 
     def placed(self, index: int, sequence: int, offset: int, size: int) -> None:
-        """The live entry `index` was written there."""
+        """Record where the live entry `index` was written."""
         at = index - self.base_index - 1
         self._sequences[at], self._offsets[at], self._sizes[at] = sequence, offset, size
 
     def append(self, index: int, term: int, place: Place) -> None:
-        """Add an entry; it replaces every entry from its index on."""
+        """Add an entry, replacing every entry from its index on."""
         assert self.base_index < index <= self.last_index + 1, "entries follow one another"
         if index <= self.last_index:
             self.cut(index)
@@ -84,13 +85,13 @@ class LogIndex:
         self._sizes.append(place.size)
 
     def cut(self, index: int) -> None:
-        """Entries from `index` on are void."""
+        """Discard the entries from `index` on."""
         keep = max(index - self.base_index - 1, 0)
         for column in (self._terms, self._sequences, self._offsets, self._sizes):
             del column[keep:]
 
     def rebase(self, index: int, term: int) -> None:
-        """Drop entries up to `index`; all of them if that entry is not here with that term."""
+        """Drop the entries up to `index`, or all entries if the log does not have that entry with that term."""
         if index < self.base_index:
             return
         drop = index - self.base_index if self.term(index) in (term, -1) else len(self._terms)
@@ -99,18 +100,18 @@ class LogIndex:
         self.base_index, self.base_term = index, term
 
     def lower_base(self, index: int) -> None:
-        """An entry at or below a first segment's start replaces it: the log ends before `index`.
+        """Make the log end just before `index`, when a replayed record overwrites the start of the first segment.
 
-        What is before it was in segments now removed, so a later record names the true base.
+        The earlier entries were in segments that have since been removed, so a later record supplies the true base.
         """
         self.cut(self.base_index + 1)
         self.base_index, self.base_term = index - 1, -1
 
 
 def run_at(found: Sequence[tuple[int, Place, object]], position: int) -> Place:
-    """The bytes to read at once for the entries from `position` on: one segment, a megabyte.
+    """Return the byte range to read at once for the entries from `position` on: about a megabyte of one segment.
 
-    `found`: each entry's index, its place, and the entry itself while it is in memory only.
+    `found` holds each entry's index, its location, and the entry itself if it is only in memory.
     """
     start = found[position][1]
     end = start.offset + start.size

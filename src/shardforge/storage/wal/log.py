@@ -1,18 +1,19 @@
-"""One shard's Raft log on disk: the only write-ahead log there is.
+"""Implements one shard's Raft log on disk, which is the only write-ahead log.
 
-`append`, `set_hard_state`, `truncate_suffix` and `reset` change the log in memory and cost no I/O; `sync` makes
-everything up to its call durable with one write and one fdatasync, and belongs on a thread; `try_write` makes a
-small write at once, and leaves the fdatasync to its caller, who reports it by `synced`. One write at a time; the others
-may be called meanwhile and go with the next one.
+`append`, `set_hard_state`, `truncate_suffix` and `reset` change the log in memory, without I/O. `sync` makes all
+earlier changes durable with one write and one fdatasync, and should run on a thread. `try_write` performs a small write
+inline, and leaves the fdatasync to its caller, which reports the result with `synced`. Only one write runs at a time.
+Changes made meanwhile go into the next one.
 
     wal/0000000000000001.log ...     segments; see `wal.format`
     wal/mark                         the durable end, rewritten in place after each fdatasync, not synced
 
-Opening replays the files (`wal.recovery`), cuts a torn tail, and rewrites what lies after the mark into a synced
-segment: after a failed fsync the page cache may show what the disk never got. After any failed write or sync nothing is
-retried: the log refuses further use until it is opened again. A full disk is no failure: room is taken before anything
-is written, and what is pending waits for the next call. Invariant: what `sync` reported durable is returned by every
-later `open`, or `open` raises XX001.
+Opening replays the files (`wal.recovery`), truncates a torn tail, and rewrites everything after the mark into a synced
+segment, because after a failed fsync the page cache may hold data that never reached the disk. A failed write or sync
+is never retried: the log is unusable until it is reopened. A full disk is not such a failure, because space is
+allocated before anything is written, and the pending changes wait for the next call.
+
+Invariant: whatever `sync` has reported as durable is returned by every later `open`, or `open` raises XX001.
 """
 
 from __future__ import annotations
@@ -57,9 +58,9 @@ from shardforge.storage.wal.recovery import MARK_NAME, Recovered, recover, segme
 
 SEGMENT_SIZE: Final = 64 << 20
 _RESERVE_SIZE: Final = 1 << 20
-"""Room allocated ahead of the end: an fdatasync inside it took 88 us, one that grew the file 135 us."""
+"""Space preallocated past the end. An fdatasync within it took 88 us, and one that grew the file took 135 us."""
 _QUICK_SIZE: Final = 64 << 10
-"""This many bytes are written to a file with room for it in the time that a thread would take to begin."""
+"""Writing this many bytes to preallocated space takes about as long as handing the write to a thread."""
 _UNWRITTEN: Final = Place(0, 0, 0)
 
 Entry = tuple[int, int, bytes]
@@ -67,19 +68,19 @@ Entry = tuple[int, int, bytes]
 
 
 class _Change:
-    """A record still to be written; `entry` is the entry's index, 0 for other kinds."""
+    """A record that has not been written yet. `entry` is the entry's index, or 0 for other kinds of record."""
 
     def __init__(self, kind: bytes, payload: bytes, entry: int = 0, body: bytes = b"") -> None:
         self.kind = kind
         self.payload = payload
         self.entry = entry
         self.body = body
-        """The rest of the payload, where it is too large to be copied on the event loop."""
+        """The rest of the payload, if it is too large to copy on the event loop."""
         self.size = FRAME_SIZE + len(payload) + len(body)
 
 
 class _Position(NamedTuple):
-    """The facts that a new segment must say of the log before it."""
+    """The state of the preceding log that a new segment must record."""
 
     last: tuple[int, int]
     base: tuple[int, int]
@@ -87,7 +88,7 @@ class _Position(NamedTuple):
 
 
 class RaftLog:
-    """One shard's log. Made by `open`."""
+    """One shard's Raft log, created by `open`."""
 
     def __init__(self, folder: Path, files: Files, segment_size: int) -> None:
         self._folder = folder
@@ -96,10 +97,10 @@ class RaftLog:
         self._index = LogIndex()
         self._pending: list[_Change] = []
         self._unsynced: list[_Change] = []
-        """What `try_write` has written."""
+        """The changes that `try_write` has written and that are not synced yet."""
         self._unwritten: dict[int, _Change] = {}
         self._segments: dict[int, int] = {}
-        """Sequence -> where its content ends; the last one is open for writing."""
+        """Maps each segment's sequence number to the end of its contents. The last segment is open for writing."""
         self._descriptor = -1
         self._reserved_end = 0
         self._mark_descriptor = -1
@@ -107,29 +108,29 @@ class RaftLog:
         self._durable_index = 0
         self._failed: StorageError | None = None
         self.damage: DamageError | None = None
-        """The first damage that a reader met; nothing of it matters to whoever only writes."""
+        """The first corruption that a reader has detected. It does not affect writes."""
         self._state = threading.Lock()
-        """Held for moments: index, pending changes."""
+        """Guards the index and the pending changes. Held only briefly."""
         self._writing = threading.Lock()
-        """Held through a write and its sync."""
+        """Held for the duration of a write and its sync."""
         self.torn_bytes = 0
-        """Bytes of torn tail that opening cut."""
+        """The size of the torn tail that `open` truncated."""
         self.repaired = ""
-        """Damage that opening found, and that cost nothing."""
+        """A description of any corruption that `open` repaired without data loss."""
         self.sync_count = 0
 
     @property
     def folder(self) -> Path:
-        """Where the segments lie."""
+        """The directory that holds the segments."""
         return self._folder
 
     # ---- opening ---------------------------------------------------------------------------------
 
     @classmethod
     def open(cls, folder: Path, files: Files | None = None, *, segment_size: int = SEGMENT_SIZE) -> RaftLog:
-        """The log in `folder`, which exists; a new log if it is empty. Blocks.
+        """Open the log in the existing directory `folder`, or create a new log if that is empty. Blocks.
 
-        Raises: StorageError XX001 for a damaged log, naming file, offset and what is lost.
+        Raises: StorageError XX001 for a corrupt log, naming the file, the offset and what is lost.
         """
         log = cls(folder, files or OS_FILES, segment_size)
         try:
@@ -171,14 +172,14 @@ class RaftLog:
             self._files.sync_folder(self._folder)
 
     def _rewrite_tail(self, found: Recovered) -> None:
-        """Put what follows the mark into a new synced segment, which replaces the old tail."""
+        """Rewrite everything after the mark into a new synced segment, which replaces the old tail."""
         index = self._index
         kept = found.mark
         first = index.last_index + 1
         while first - 1 > index.base_index and index.place(first - 1)[:2] >= kept:
             first -= 1
         tail = [_Change(ENTRY, pack_entry(*entry), entry[0]) for entry in self.read(first, index.last_index + 1)]
-        # What is kept must hold the entry that the new segment starts after: a reset may have come since.
+        # The retained part must contain the entry that the new segment follows, even if a reset came later.
         known = found.at_mark if kept.sequence else index
         last = min(first - 1, known.last_index)
         start = last, known.term(last) or 0
@@ -194,10 +195,10 @@ class RaftLog:
         self._files.sync_folder(self._folder)
 
     def _create_segment(self, previous: Mark, position: _Position, entries: Sequence[_Change] = ()) -> None:
-        """Write a segment whole, sync it, and only then give it its name.
+        """Write a complete segment, sync it, and only then rename it to its final name.
 
-        After an OSError nothing has changed. A StorageError puts the log out of use, because the segment has its name:
-        a start would read the one before it only up to `previous`.
+        After an OSError, nothing has changed. A StorageError makes the log unusable, because the segment already has
+        its final name, so recovery would read the previous segment only up to `previous`.
         """
         files, sequence = self._files, self._sequence + 1
         changes = [
@@ -217,7 +218,7 @@ class RaftLog:
             files.rename(draft, path)
         except OSError:
             files.close(descriptor)
-            with contextlib.suppress(OSError):  # then opening the log removes it
+            with contextlib.suppress(OSError):  # otherwise the next `open` removes it
                 files.remove(draft)
             raise
         former, self._descriptor, self._reserved_end = self._descriptor, descriptor, 0
@@ -241,7 +242,7 @@ class RaftLog:
                 offset += change.size
 
     def close(self) -> None:
-        """Release the files, after a sync under way. Does not sync itself."""
+        """Close the files, after waiting for any sync in progress. This does not sync."""
         with self._writing:
             for descriptor in (self._descriptor, self._mark_descriptor):
                 if descriptor >= 0:
@@ -252,48 +253,48 @@ class RaftLog:
     def _path(self, sequence: int) -> Path:
         return self._folder / segment_name(sequence)
 
-    # ---- what is in it ---------------------------------------------------------------------------
+    # ---- reading ---------------------------------------------------------------------------------
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit index last set."""
+        """The most recently set term, vote and commit index."""
         return self._index.hard
 
     @property
     def base_index(self) -> int:
-        """The index before the first entry; 0 in a log that was never truncated."""
+        """The index before the first entry, which is 0 if the log was never truncated."""
         return self._index.base_index
 
     @property
     def last_index(self) -> int:
-        """The newest entry's index, durable or not; the base's if there is none."""
+        """The index of the newest entry, whether durable or not, or the base index if the log is empty."""
         return self._index.last_index
 
     @property
     def durable_index(self) -> int:
-        """The newest entry that a sync has covered."""
+        """The index of the newest entry that has been synced."""
         return self._durable_index
 
     @property
     def size(self) -> int:
-        """Bytes of all segments."""
+        """The total size of all segments in bytes."""
         with self._state:
             return sum(self._segments.values())
 
     @property
     def segment_count(self) -> int:
-        """Segments on disk."""
+        """The number of segments on disk."""
         return len(self._segments)
 
     def term(self, index: int) -> int | None:
-        """The term of an entry or of the base; None if the index is outside."""
+        """Return the term of an entry or of the base, or None if the index is outside the log."""
         with self._state:
             return self._index.term(index)
 
     def read(self, low: int, high: int, *, bytes_max: int = 1 << 62) -> list[Entry]:
-        """The entries with low <= index < high, at least one, then up to `bytes_max` bytes.
+        """Return the entries with low <= index < high, up to `bytes_max` bytes but at least one.
 
-        Raises: StorageError XX001 if one cannot be read any more.
+        Raises: StorageError XX001 if an entry can no longer be read.
         """
         with self._state:
             index = self._index
@@ -318,7 +319,7 @@ class RaftLog:
         return entries
 
     def checks(self) -> Iterator[Check]:
-        """A check for each segment, up to the present durable end."""
+        """Return one check per segment, up to the current durable end."""
         with self._state:
             segments = dict(self._segments)
         for sequence, end in segments.items():
@@ -330,7 +331,7 @@ class RaftLog:
             data = self._files.read(path, 0, end)
         except OSError as error:
             found = unreadable(error, f"read the log {path}")
-            if sequence not in self._segments or found is None:  # it was cut meanwhile
+            if sequence not in self._segments or found is None:  # it may have been removed meanwhile
                 return 0, False
             self.damage = self.damage or found
             raise found from error
@@ -339,7 +340,7 @@ class RaftLog:
             whole = record.end
         whole = whole if unpack_header(data) else 0
         if whole < end and sequence in self._segments:
-            self.damage = DamageError(f"the log is damaged: {path} at offset {whole}: a record cannot be read")
+            self.damage = DamageError(f"the log is corrupt: {path} at offset {whole}: a record cannot be read")
             raise self.damage
         return len(data), False
 
@@ -359,20 +360,20 @@ class RaftLog:
             if entry[0] == index:
                 return entry
         path = self._path(place.sequence)
-        self.damage = DamageError(f"the log is damaged: {path} at offset {place.offset}: entry {index} cannot be read")
+        self.damage = DamageError(f"the log is corrupt: {path} at offset {place.offset}: entry {index} cannot be read")
         raise self.damage
 
     # ---- changes, in memory until the next sync --------------------------------------------------
 
     def append(self, entries: Iterable[Entry]) -> None:
-        """Add entries; one whose index is taken replaces everything from there on."""
+        """Append entries. An entry with an existing index replaces everything from that index on."""
         with self._state:
             self._check_usable()
             for at, term, data in entries:
                 self._append(at, term, _Change(ENTRY, pack_entry(at, term, data), at))
 
     def append_large(self, index: int, term: int, head: bytes, data: bytes) -> None:
-        """Add an entry whose data is `head` and `data`. They are put together where they are written, on a thread."""
+        """Append an entry whose data is `head` + `data`. They are concatenated only on the thread that writes them."""
         with self._state:
             self._check_usable()
             self._append(index, term, _Change(ENTRY, pack_entry(index, term, head), index, data))
@@ -386,14 +387,14 @@ class RaftLog:
         self._pending.append(change)
 
     def set_hard_state(self, term: int, vote: int, commit: int) -> None:
-        """Remember what the voter must not forget."""
+        """Set the state that a Raft voter must persist."""
         with self._state:
             self._check_usable()
             self._index.hard = HardState(term, vote, commit)
             self._pending.append(_Change(HARD, pack_hard(term, vote, commit), 0))
 
     def truncate_suffix(self, index: int) -> None:
-        """Make entries from `index` on void."""
+        """Discard the entries from `index` on."""
         with self._state:
             self._check_usable()
             self._forget_from(index)
@@ -401,7 +402,7 @@ class RaftLog:
             self._pending.append(_Change(CUT, pack_index(index), 0))
 
     def reset(self, index: int, term: int) -> None:
-        """A snapshot up to this entry replaced the state: drop all entries it covers or contradicts."""
+        """Drop all entries that are covered by, or conflict with, an installed snapshot that ends at this entry."""
         with self._state:
             self._check_usable()
             self._rebase(index, term)
@@ -422,7 +423,7 @@ class RaftLog:
     def _check_usable(self) -> None:
         if self._failed is not None:
             raise StorageError(
-                f"the log {self._folder} is out of use after an error: {self._failed.message}",
+                f"the log {self._folder} is unusable after an error: {self._failed.message}",
                 self._failed.sqlstate,
                 hint="Restart the node.",
             )
@@ -430,9 +431,9 @@ class RaftLog:
     # ---- durability ------------------------------------------------------------------------------
 
     def sync(self) -> int:
-        """Make every change made before the call durable; the newest durable entry's index. Blocks.
+        """Make all earlier changes durable, and return the index of the newest durable entry. Blocks.
 
-        Raises: NoSpaceError: it may be called again. Any other StorageError: the log is out of use from then on.
+        Raises: NoSpaceError, after which it can be retried. Any other StorageError makes the log unusable.
         """
         with self._writing:
             with self._state:
@@ -451,9 +452,9 @@ class RaftLog:
             return self._durable_index
 
     def try_write(self) -> int | None:
-        """Write what is pending, if it is little and fits in; the file that is to be synced. None: nothing was done.
+        """Write small pending changes into preallocated space. Return the descriptor to sync, or None if not done.
 
-        No other call writes meanwhile, so it needs no lock. Raises: as `sync` does.
+        No other write runs concurrently, so this needs no lock. Raises the same errors as `sync`.
         """
         self._check_usable()
         assert not self._unsynced, "a write begins when the one before it is synced"
@@ -465,13 +466,13 @@ class RaftLog:
             self._files.write(self._descriptor, _render(self._sequence, offset, pending), offset)
         except OSError as error:
             if is_full(error):
-                return None  # `sync` says whether there is room
+                return None  # `sync` will find out whether there is space
             raise self._give_up(error) from error
         self._unsynced, self._pending = pending, []
         return self._descriptor
 
     def synced(self, error: OSError | None) -> None:
-        """Take the result of the sync that followed `try_write`. Raises StorageError: the log is out of use."""
+        """Report the result of the sync that followed `try_write`. A StorageError makes the log unusable."""
         written, self._unsynced = self._unsynced, []
         if error is not None:
             raise self._give_up(error) from error
@@ -491,7 +492,7 @@ class RaftLog:
         return _Position(last, (index.base_index, index.base_term), index.hard)
 
     def _write(self, pending: list[_Change], position: _Position) -> None:
-        """Write and sync; start a new segment when this one is full, so that it has no unsynced end."""
+        """Write and sync. A full segment is rolled over only afterwards, so that it has no unsynced tail."""
         files, sequence = self._files, self._sequence
         offset = self._segments[sequence]
         data = _render(sequence, offset, pending)
@@ -508,33 +509,33 @@ class RaftLog:
             try:
                 self._create_segment(Mark(sequence, end), position)
             except OSError as error:
-                if not is_full(error):  # else this one grows a little more
+                if not is_full(error):  # on a full disk, keep using this segment
                     raise
 
     @property
     def room(self) -> int:
-        """Bytes that are allocated behind the log's end: no other program can take them."""
+        """The bytes preallocated past the log's end, which no other program can take."""
         return max(0, self._reserved_end - self._segments[self._sequence])
 
     def take_room(self, size: int) -> None:
-        """Allocate `size` bytes behind the end, and more if there is any. Blocks. Raises: NoSpaceError."""
+        """Preallocate `size` bytes past the end, and more if possible. Blocks. Raises NoSpaceError."""
         offset = self._segments[self._sequence]
         for wanted in (size + _RESERVE_SIZE, size):
             try:
                 self._files.reserve(self._descriptor, offset, wanted)
             except OSError as error:
                 if is_full(error):
-                    continue  # a file system that cannot allocate says something else, and the write will tell
+                    continue  # other errors mean no preallocation support; the write will fail if need be
             self._reserved_end = max(self._reserved_end, offset + wanted)
             return
         raise self._no_space()
 
     def _no_space(self) -> NoSpaceError:
-        """The error for a full disk. Bytes beyond the durable end do not count: the next attempt writes over them."""
+        """Return the error for a full disk. The next attempt overwrites any bytes past the durable end."""
         return NoSpaceError(f"could not write the log {self._folder}: No space left on device")
 
     def _written(self, changes: list[_Change]) -> None:
-        """Note that these records are durable at the segment's end."""
+        """Record that these changes are now durable at the end of the segment."""
         sequence, offset = self._sequence, self._segments[self._sequence]
         size = sum(change.size for change in changes)
         self._files.write(self._mark_descriptor, pack_mark((sequence, offset + size)), 0)
@@ -550,16 +551,16 @@ class RaftLog:
                 offset += change.size
 
     def begin_segment(self) -> None:
-        """Make everything durable, and write to another segment from now on. Blocks; no change is made meanwhile."""
+        """Make everything durable, and start a new segment. Blocks. The log must not be changed meanwhile."""
         self.sync()
         with self._writing:
             self._create_segment(Mark(self._sequence, self._segments[self._sequence]), self._position())
 
     def truncate_prefix(self, index: int) -> None:
-        """Drop durable entries up to `index` and remove the segments that hold no others. Blocks."""
+        """Drop the durable entries up to `index`, and remove the segments that hold no other entries. Blocks."""
         with self._state:
             self._check_usable()
-            if index > self._index.base_index:  # a full disk may have stopped the last attempt here
+            if index > self._index.base_index:  # a full disk may have interrupted an earlier attempt after this
                 assert index <= self._durable_index, "only durable entries may be dropped"
                 self._rebase(index, self._index.term(index) or 0)
         self.sync()
@@ -572,7 +573,7 @@ class RaftLog:
                 doomed = [sequence for sequence in self._segments if sequence < oldest]
             try:
                 for sequence in sorted(doomed):
-                    self._files.discard(self._path(sequence))  # the shard's commits wait meanwhile
+                    self._files.discard(self._path(sequence))  # the shard's commits are blocked meanwhile
                     with self._state:
                         del self._segments[sequence]
                 if doomed:
@@ -583,7 +584,7 @@ class RaftLog:
 
 
 def _render(sequence: int, offset: int, changes: list[_Change]) -> bytes:
-    """The bytes of one write: records from `offset` on."""
+    """Encode the records of one write, starting at `offset`."""
     parts: list[bytes] = []
     for change in changes:
         begins = not parts

@@ -1,14 +1,15 @@
-"""Reads a log's files after a stop, and tells a torn tail from damage. Changes nothing.
+"""Reads a log's files after a restart, and distinguishes a torn tail from corruption. It modifies nothing.
 
-    Damage      an unreadable place that was durable: it is before the mark, before the end that the next
-                segment's header states, or before the beginning of a later write; a segment that is missing; a
-                file that is shorter than what was durable. The log is refused: XX001, naming what is lost.
-    Torn tail   anything else unreadable: a write that no sync had covered, of which a power cut may leave
-                any pages and not others. It is cut.
+    Corruption  Unreadable data that was durable: it is before the mark, before the end that the next segment's
+                header records, or before the start of a later write. Also a missing segment, or a file that is
+                shorter than its durable length. The log is rejected with XX001, naming what is lost.
+    Torn tail   Any other unreadable data. It belongs to an unsynced write, of which a power failure may preserve
+                any subset of pages. It is truncated.
 
-The rule is: what was synced must be whole, and nothing else was ever acknowledged. The mark tells how far that was. It
-is written after each sync but not itself synced: it may lag behind the durable end, never lead it. After a power cut it
-may be empty. One that is damaged tells nothing, so a tail that cannot be read counts as damage then.
+The rule is that synced data must be intact, and that nothing else was ever acknowledged. The *mark* records how far the
+log was synced. It is written after each sync but is not itself synced, so it may lag behind the durable end but never
+lead it. After a power failure it may be empty. A corrupt mark gives no information, so an unreadable tail then counts
+as corruption.
 """
 
 from __future__ import annotations
@@ -48,23 +49,23 @@ _NOTHING: Final = Mark(0, 0)
 
 
 def segment_name(sequence: int) -> str:
-    """The file name of a segment."""
+    """Return the file name of a segment."""
     return f"{sequence:016d}.log"
 
 
 def segments_in(files: Files, folder: Path) -> dict[int, Path]:
-    """The segment files of a log by sequence, ascending."""
+    """Return the segment files of a log by sequence number, in ascending order."""
     return {int(path.stem): path for path in files.entries(folder) if _SEGMENT_NAME.fullmatch(path.name)}
 
 
 def has_segments(files: Files, folder: Path) -> bool:
-    """Whether a folder has a log. One that was ever opened has a segment, also without entries."""
+    """Whether a directory contains a log. A log that was ever opened has a segment, even if it has no entries."""
     return files.exists(folder) and bool(segments_in(files, folder))
 
 
 @dataclass(slots=True)
 class Segment:
-    """A segment that counts, and where its content ends."""
+    """A segment that is part of the log, and the end of its valid contents."""
 
     header: Header
     path: Path
@@ -74,27 +75,27 @@ class Segment:
 
 @dataclass(slots=True)
 class Recovered:
-    """The log as its files tell it."""
+    """The state of the log, as recovered from its files."""
 
     index: LogIndex
     at_mark: LogIndex
-    """Indexes and terms as of the mark."""
+    """The indexes and terms as of the mark."""
     segments: list[Segment]
-    """The segments that count, oldest first; none in a new log."""
+    """The segments that make up the log, oldest first. A new log has none."""
     leftovers: list[Path]
-    """Segments that were replaced, or created and never synced."""
+    """Segments that were replaced, or that were created but never synced."""
     mark: Mark
-    """The durable end as far as known; what lies after it must be synced again."""
+    """The known durable end. Everything after it must be synced again."""
     torn_bytes: int
-    """Bytes of torn tail after the last segment's end, zeros at its end left out."""
+    """The size of the torn tail after the last segment's end, excluding trailing zeros."""
     repaired: str = ""
-    """Damage that costs nothing."""
+    """A description of any corruption that caused no data loss."""
 
 
 def recover(files: Files, folder: Path) -> Recovered:
     """Read the log in `folder`.
 
-    Raises: DamageError, naming file, offset and what is lost; OSError.
+    Raises: OSError, and DamageError naming the file, the offset and what is lost.
     """
     paths = segments_in(files, folder)
     mark, mark_damage = _read_mark(files, folder)
@@ -115,7 +116,7 @@ def recover(files: Files, folder: Path) -> Recovered:
         replay.whole_segment(segment)
     torn = replay.last_segment(segments[-1])
     if torn and mark_damage:
-        what = "a record cannot be read, nor the mark, which tells whether it was durable"
+        what = "a record cannot be read, and neither can the mark that shows whether it was durable"
         raise _damage(segments[-1].path, segments[-1].end, what, replay.index.last_index, segments[-1])
     if replay.index.base_term < 0:
         raise _damage(segments[0].path, 0, "the segments before it are missing", 0)
@@ -124,25 +125,25 @@ def recover(files: Files, folder: Path) -> Recovered:
 
 
 def _read_mark(files: Files, folder: Path) -> tuple[Mark, str]:
-    """The mark, and what is wrong with it."""
+    """Return the mark, and a description of any problem with it."""
     path = folder / MARK_NAME
     try:
         data = files.read(path, 0, MARK_SIZE)
-    except FileNotFoundError:  # it is made before the first segment
-        return _NOTHING, f"{path} was missing, and was written anew"
+    except FileNotFoundError:  # it is created before the first segment
+        return _NOTHING, f"{path} was missing, and was rewritten"
     mark = unpack_mark(data)
     if mark is None:
-        # A power cut may leave a new one short or empty: it is not synced.
+        # The mark is not synced, so a power failure may leave a new one short or empty.
         damaged = len(data) == MARK_SIZE and data.strip(b"\x00")
-        return _NOTHING, f"{path} was damaged, and was written anew" if damaged else ""
+        return _NOTHING, f"{path} was corrupt, and was rewritten" if damaged else ""
     return mark, ""
 
 
 def _chain(files: Files, paths: dict[int, Path], mark: Mark) -> tuple[list[Segment], list[Path]]:
-    """Follow the segments from the newest back, through the one that each header names."""
+    """Follow the chain of segments backwards from the newest, using the predecessor named in each header."""
     chain: list[Segment] = []
     leftovers: list[Path] = []
-    expected, expected_end = 0, 0  # what the segment found last says about its predecessor
+    expected, expected_end = 0, 0  # the predecessor of the last segment found
     for sequence in sorted(paths, reverse=True):
         path = paths[sequence]
         if chain and sequence > expected:
@@ -156,7 +157,7 @@ def _chain(files: Files, paths: dict[int, Path], mark: Mark) -> tuple[list[Segme
             durable = bool(chain) or sequence <= mark.sequence
             if durable or next_intact(data, sequence, 0) is not None:
                 raise _damage(path, 0, "the segment's header cannot be read", 0)
-            leftovers.append(path)  # created, and never synced
+            leftovers.append(path)  # created but never synced
             continue
         end = expected_end if chain else len(data)
         if len(data) < end:
@@ -170,7 +171,7 @@ def _chain(files: Files, paths: dict[int, Path], mark: Mark) -> tuple[list[Segme
 
 
 class _Replay:
-    """Applies records in order; knows where the durable part ends."""
+    """Replays records in order, and captures the state at the mark."""
 
     def __init__(self, mark: Mark) -> None:
         self.index = LogIndex()
@@ -178,16 +179,16 @@ class _Replay:
         self._mark = mark
         self._started = False
         self._based = False
-        """Whether the base is known for good, not just where the first segment left found the log."""
+        """Whether the true base is known, as opposed to just the start of the oldest remaining segment."""
 
     def whole_segment(self, segment: Segment) -> None:
-        """A segment with a successor: every byte up to its stated end must be intact."""
+        """Replay a segment that has a successor. Every byte up to its recorded end must be intact."""
         end = self._records(segment)
         if end != segment.end:
             raise _damage(segment.path, end, "a record cannot be read", self.index.last_index, segment)
 
     def last_segment(self, segment: Segment) -> int:
-        """The newest segment: sets its end before a torn tail and returns the tail's size."""
+        """Replay the newest segment, and set its end to exclude any torn tail. Return the size of that tail."""
         end = self._records(segment)
         durable = self._mark.offset if self._mark.sequence == segment.header.sequence else 0
         if end < durable:
@@ -202,12 +203,12 @@ class _Replay:
             if follower is not None:
                 what = f"a record cannot be read, but one at offset {follower.offset} can"
                 raise _damage(segment.path, end, what, self.index.last_index, segment)
-        torn = segment.data[end:].rstrip(b"\x00")  # zeros are room that was reserved
+        torn = segment.data[end:].rstrip(b"\x00")  # zeros are preallocated space
         segment.end = end
         return len(torn)
 
     def _records(self, segment: Segment) -> int:
-        """Apply the intact records; the offset where they end."""
+        """Apply the intact records, and return the offset at which they end."""
         end = HEADER_SIZE
         sequence = segment.header.sequence
         for record in records(segment.data, sequence):
@@ -225,7 +226,7 @@ class _Replay:
         return end
 
     def _apply(self, record: LogRecord, sequence: int) -> bool:
-        """Apply one record; False if it does not fit what was before it."""
+        """Apply one record. Return False if it is inconsistent with the preceding ones."""
         index = self.index
         match record.kind:
             case kind if kind == ENTRY:
@@ -251,7 +252,7 @@ class _Replay:
         return True
 
     def _replaces_from(self, at: int) -> None:
-        """Entries from `at` on are replaced; the removed segments ended before, if it is that low."""
+        """Handle the replacement of the entries from `at` on, which may reach back into removed segments."""
         if at <= self.index.base_index and not self._based:
             self.index.lower_base(at)
 
@@ -269,7 +270,7 @@ class _Replay:
 
 
 def _proof(segment: Segment, offset: int) -> LogRecord | None:
-    """An intact record after an unreadable place that was written only when that place was durable."""
+    """Return an intact record after unreadable data that proves that the data was durable, if there is one."""
     found = next_intact(segment.data, segment.header.sequence, offset)
     while found is not None and segment.header.tells_writes and not found.begins:
         found = next_intact(segment.data, segment.header.sequence, found.end - 1)
@@ -277,21 +278,21 @@ def _proof(segment: Segment, offset: int) -> LogRecord | None:
 
 
 def _damage(path: Path, offset: int, what: str, kept: int, segment: Segment | None = None) -> DamageError:
-    """The refusal of a damaged log, naming what can and cannot be read."""
+    """Return the error for a corrupt log, stating what can and cannot be read."""
     lost = f"Entries after index {kept} are lost."
     if segment is not None:
         seen = _highest_after(segment, offset)
         if seen:
             lost = f"Entries from index {kept + 1} are lost; intact ones up to {seen} follow."
     return DamageError(
-        f"the log is damaged: {path} at offset {offset}: {what}",
+        f"the log is corrupt: {path} at offset {offset}: {what}",
         detail=lost,
         hint="Restore this shard's folder from a backup, or rebuild the replica from another node.",
     )
 
 
 def _highest_after(segment: Segment, offset: int) -> int:
-    """The highest entry index that can still be read after a damaged place; 0 if none."""
+    """Return the highest entry index that is still readable after a corrupt offset, or 0 if there is none."""
     highest = 0
     found = next_intact(segment.data, segment.header.sequence, offset)
     while found is not None:

@@ -1,4 +1,7 @@
-"""Salvages what a damaged log still holds into a new log. This is for the only copy of a shard; others are rebuilt."""
+"""Salvages the readable entries of a corrupt log into a new log.
+
+This is only for a shard's sole replica. Any other replica is rebuilt from its peers.
+"""
 
 from __future__ import annotations
 
@@ -38,25 +41,25 @@ from shardforge.storage.wal.format import (
 from shardforge.storage.wal.recovery import MARK_NAME, segment_name, segments_in
 
 _LENGTH: Final = slice(4, 8)
-"""Where a record's frame has the length of its payload."""
+"""The position of the payload length in a record's frame."""
 
 
 class SalvagedLog:
-    """The entries after one index that can be read. Nothing is changed. Raises OSError."""
+    """The readable entries after a given index. Reading them modifies nothing, and may raise OSError."""
 
     def __init__(self, files: Files, folder: Path, after: int) -> None:
         self.entries: dict[int, tuple[int, bytes]] = {}
-        """Term and data, by index. Between them some may be missing."""
+        """The term and data of each entry, by index. There may be gaps."""
         self.hard = HardState(0, 0, 0)
         self.damaged: list[bytes] = []
-        """Payloads of records that are not what they were."""
+        """The payloads of corrupt records."""
         self.cut_off = False
-        """Whether the end cannot be read: nobody knows how many entries there were."""
+        """Whether the end of the log is unreadable, so that the number of entries is unknown."""
         self._after = after
         self._last = after
         paths, mark = segments_in(files, folder), _mark_in(files, folder)
         for sequence, path in paths.items():
-            self.cut_off = False  # what follows tells what is missing
+            self.cut_off = False  # a later segment reveals which entries are missing
             try:
                 data = files.read(path)
             except OSError as error:
@@ -70,7 +73,7 @@ class SalvagedLog:
 
     @property
     def last(self) -> int:
-        """The newest entry that can be read; the index after which they were asked for if there is none."""
+        """The index of the newest readable entry, or `after` if there is none."""
         return max(self.entries, default=self._after)
 
     def _read(self, data: bytes, sequence: int, mark: Mark | None) -> None:
@@ -104,7 +107,7 @@ class SalvagedLog:
         elif record.kind == BASE:
             index, term = unpack_position(record.payload)
             if index > self._after and self.entries.get(index, (0,))[0] != term:
-                self._forget_from(self._after + 1)  # a snapshot took the place of what was here
+                self._forget_from(self._after + 1)  # a snapshot replaced these entries
 
     def _forget_from(self, index: int) -> None:
         for gone in range(max(index, self._after + 1), self._last + 1):
@@ -120,7 +123,7 @@ def _mark_in(files: Files, folder: Path) -> Mark | None:
 
 
 def _payloads(data: bytes, at: int, end: int) -> list[bytes]:
-    """The payloads of damaged records, as long as their frames tell where the next one begins."""
+    """Return the payloads of corrupt records, for as long as their frames still locate the next record."""
     found = []
     while data.startswith(RECORD_MAGIC, at) and at + FRAME_SIZE < end:
         size = int.from_bytes(data[at:][_LENGTH], "little")
@@ -132,8 +135,11 @@ def _payloads(data: bytes, at: int, end: int) -> list[bytes]:
 def rewrite_log(
     files: Files, folder: Path, base: tuple[int, int], hard: HardState, entries: Sequence[tuple[int, int, bytes]]
 ) -> None:
-    """Let the log be these entries, which follow the one at `base`; other segments count no more. Raises OSError."""
-    mark = _mark_in(files, folder)  # it may name a segment that is gone, and must not be taken to speak of the new one
+    """Replace the log with these entries, which follow the entry at `base`, superseding all segments.
+
+    Raises OSError.
+    """
+    mark = _mark_in(files, folder)  # it may name a missing segment, whose number must not be reused
     sequence = max([0 if mark is None else mark.sequence, *segments_in(files, folder)]) + 1
     data = bytearray(pack_header(Header(sequence, 0, 0)))
     position = pack_position(*base)
