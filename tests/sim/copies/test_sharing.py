@@ -219,7 +219,7 @@ def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> Non
         await asyncio.sleep(PAUSES.first)
         assert await (await s.warm_reader(2)).value(SCAN) == 0
 
-    with pytest.raises(RuntimeError, match="the mirror of shard 1 has ended on an internal error"):
+    with pytest.raises(RuntimeError, match="the mirror of shard 1 failed with an internal error"):
         play(scene, machines=1)
 
 

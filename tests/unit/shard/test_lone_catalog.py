@@ -97,7 +97,7 @@ async def test_the_catalog_is_made_anew_of_its_copy_and_its_log(tmp_path: Path) 
     spoil_catalog(tmp_path)
     async with running_node(on_disk(tmp_path)) as node:
         assert await has_everything(node)
-        assert "made anew of their copy" in node.host.repaired[0]
+        assert "rebuilt from their copy" in node.host.repaired[0]
         assert not node.host.frozen
 
 

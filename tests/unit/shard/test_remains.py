@@ -109,7 +109,7 @@ async def test_data_files_are_made_anew_from_a_whole_log(tmp_path: Path, pattern
     async with running(tmp_path) as store:
         assert await values(store) == ROWS
         assert not store.host.frozen
-        assert "made anew from its log" in store.host.repaired[0]
+        assert "rebuilt from its log" in store.host.repaired[0]
         await put_rows(store, {KEYS[0]: b"later"})
     async with running(tmp_path) as store:
         assert await values(store) == [b"later", *ROWS[1:]]

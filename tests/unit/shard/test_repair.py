@@ -55,7 +55,7 @@ async def test_a_repair_turns_to_another_node_when_the_first_ones_state_is_of_no
         async def present(self, nodes, *more):
             asked.append(nodes[0])
             if nodes[0] == asked[0]:
-                raise DamageError("the log does not go on from what another node has")
+                raise DamageError("the local log does not match the state fetched from another node")
             return await context.fetch.present(nodes, *more)
 
     leader.repair._with = context._replace(fetch=Lagging())
@@ -134,7 +134,7 @@ async def test_a_snapshot_ends_the_repair_of_a_follower_that_fell_behind(
     group.fabric.cut.clear()
     await group.settled(b"59")
     assert (follower.damage, follower.repair.needs_log) == (None, False)
-    assert told == ["a block is damaged. All data of the shard were copied from another node"]
+    assert told == ["a block is damaged. All data of the shard was copied from another node"]
 
 
 def test_a_log_forgets_a_damaged_segment_that_nobody_needs(tmp_path: Path) -> None:

@@ -413,7 +413,7 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
         await tasks.stop()
 
     asyncio.run(test())
-    assert "took no writes" in given_up[0].message
+    assert "kept failing" in given_up[0].message
 
 
 async def test_a_replica_is_closed_once_whoever_asks_and_whoever_is_cancelled(tmp_path):

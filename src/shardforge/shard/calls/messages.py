@@ -31,7 +31,7 @@ class MovedError(ConsensusError):
     """The tenure has ended, and the call may or may not have been executed. The caller must route its keys again."""
 
     def __init__(self) -> None:
-        super().__init__("the shard has another leader by now", hint="Try again in a moment.")
+        super().__init__("the shard's leader has changed", hint="Try again in a moment.")
 
 
 class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):  # noqa: UP046

@@ -99,7 +99,7 @@ def tell[T](reply: Reply[T], outcome: T | DatabaseError) -> None:
     try:
         reply(outcome)
     except Exception:
-        log.exception("a reply has ended on an internal error")
+        log.exception("a reply callback failed with an internal error")
         break_off = getattr(getattr(reply, "__self__", None), "break_off", None)
         if break_off is not None and break_off != reply:
             tell(break_off, internal_error())

@@ -232,7 +232,9 @@ class RemoteCall[A: Answer](Later[A]):
             return
         name = f"shard {shard.id}" if shard.descriptor.epoch else "a shard"
         problem = f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}"
-        self.take(ConsensusError(problem, hint="Try again in a moment, or look at it with: shardforge cluster status"))
+        self.take(
+            ConsensusError(problem, hint="Try again in a moment, or check its state with: shardforge cluster status")
+        )
 
     def moved(self) -> None:
         """Fail the call with MovedError, and ignore any late response (rule R6).

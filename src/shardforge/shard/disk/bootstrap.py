@@ -62,7 +62,7 @@ def open_shards(
             raise StorageError(
                 f'"{directory.shards}" has no meta shard, but the cluster has other nodes',
                 "XX001",
-                hint="Restore the directory as a whole, or have the node join again with an empty one.",
+                hint="Restore the entire data directory, or rejoin the node with an empty one.",
             )
         _create(directory, found, initial_shards(initial_count, voters))
     shards, lost = joined_shards(directory)
@@ -79,7 +79,7 @@ def _create(directory: DataDirectory, leftovers: Sequence[int], shards: Sequence
             raise StorageError(
                 f'the meta shard is missing from "{directory.shards}", but shard {shard} was in use',
                 "XX001",
-                hint="Restore the directory as a whole.",
+                hint="Restore the entire data directory.",
             )
         directory.remove_shard(shard)
     for descriptor in sorted(shards, key=lambda shard: shard.id, reverse=True):
@@ -115,5 +115,5 @@ def _check_complete(directory: DataDirectory, shards: Sequence[ShardDescriptor])
         raise StorageError(
             f'"{directory.shards}" is incomplete: no shard holds the keys from "{at.hex()}" on',
             "XX001",
-            hint="Restore the directory as a whole.",
+            hint="Restore the entire data directory.",
         )

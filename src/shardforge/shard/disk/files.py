@@ -312,7 +312,7 @@ class DiskFiles(ShardFiles):
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine and its folder."""
         if staged.damage is not None:
-            self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
+            self.tell(f"an incoming snapshot was damaged, and will be fetched again: {staged.damage.message}")
         staged.close()
         if staged is not self._chosen:
             with suppress(OSError):  # the next start removes any leftovers
@@ -421,7 +421,7 @@ class DiskFiles(ShardFiles):
         except FileNotFoundError:
             return None
         except msgspec.MsgspecError:
-            return ReadOnly(commits="an unknown number of commits, as the note of its damage is unreadable")
+            return ReadOnly(commits="an unknown number of commits, because its read-only marker is unreadable")
 
     def keep_files(self, why: ReadOnly) -> None:
         """Write the read-only marker, so that engines opened from now on do not rewrite files."""
@@ -433,7 +433,7 @@ class DiskFiles(ShardFiles):
             if index_of(self._files, self._folder.path) >= since:
                 return
         except DamageError as error:
-            self._directory.repaired.append(f"{error.message}. It was written anew")
+            self._directory.repaired.append(f"{error.message}. It was rewritten")
         write_copy(self._files, self._folder.path, engine)
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:

@@ -94,7 +94,7 @@ class Clockwork:
         try:
             replica.tick()
         except Exception as error:
-            log.exception("shard %d: a tick", replica.id)
+            log.exception("shard %d: Raft tick failed", replica.id)
             replica.fail(error)
 
     def _steps(self) -> int:

@@ -531,7 +531,7 @@ class Host:
                 except (DamageError, ConflictError) as error:
                     replica.fail(error)
                 except Exception as error:
-                    log.exception("shard %d: a message of node %d", shard, sender)
+                    log.exception("shard %d: could not process a message from node %d", shard, sender)
                     replica.fail(error)  # stop only this replica, and keep the connection
         self._heard.send()
 

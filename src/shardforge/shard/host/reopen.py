@@ -68,7 +68,7 @@ class Reopener:
             pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # the only replica is reopened and salvaged
             attempts.append(now)
         elif len(attempts) >= len(PAUSES) and not replica.group.only_copy:
-            self._give_up(replica, DamageError(f"the disk took no writes for long: {error.message}"))
+            self._give_up(replica, DamageError(f"writes to the disk kept failing: {error.message}"))
             return
         else:
             pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]
@@ -80,7 +80,7 @@ class Reopener:
         try:
             await self._reopen(replica)
         except (StorageError, OSError) as error:
-            log.error("shard %d could not be opened again: %s", replica.id, error)
+            log.error("shard %d could not be reopened: %s", replica.id, error)
             self.consider(replica, error)
         else:
-            log.info("shard %d was opened again", replica.id)
+            log.info("shard %d was reopened", replica.id)

@@ -58,7 +58,7 @@ class Scrub:
             try:
                 await self._read(replica)
             except (DatabaseError, OSError) as error:  # the engine or the log has recorded any corruption
-                log.debug("shard %d was not read to its end: %s", replica.id, error)
+                log.debug("the scrub of shard %d did not finish: %s", replica.id, error)
 
     async def _read(self, replica: Replica) -> None:
         pace = self._pace()  # computed once, because it sums the sizes of all replicas

@@ -43,7 +43,7 @@ class States:
     def _found(self, shard: ShardId) -> Replica:
         replica = self._find(shard)
         if replica is None:
-            raise StorageError(f"shard {shard} is not here", "55000")
+            raise StorageError(f"this node has no replica of shard {shard}", "55000")
         return replica
 
     def _now(self) -> float:
@@ -82,5 +82,5 @@ class States:
     async def _on_present(self, _sender: NodeId, body: bytes) -> bytes:
         replica = self._found(ShardId(int(body)))
         if not replica.is_whole:
-            raise StorageError(f"shard {replica.id} is not whole here", "55000")
+            raise StorageError(f"this node has no healthy replica of shard {replica.id}", "55000")
         return replica.machine.pin_state()

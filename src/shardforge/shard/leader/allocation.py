@@ -85,5 +85,5 @@ def _fail(writer: Writer, error: Exception) -> None:
     if isinstance(error, DatabaseError):
         tell(writer.fail, error)
     else:
-        log.error("a commit has ended on an internal error", exc_info=error)
+        log.error("a commit failed with an internal error", exc_info=error)
         tell(writer.fail, internal_error())

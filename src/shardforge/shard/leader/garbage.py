@@ -421,7 +421,7 @@ class GarbageCollector:
                 await self.sweep(leader)
             self._forget_later(leader)
         except (StorageError, EngineClosedError) as error:
-            logger.debug("shard %d is not swept now: %s", leader.replica.id, error)
+            logger.debug("the garbage sweep of shard %d is postponed: %s", leader.replica.id, error)
             self._unswept[leader.replica.id] = self._oracle.last
 
     def _forget_later(self, leader: Leader) -> None:
@@ -436,7 +436,7 @@ class GarbageCollector:
         try:
             await self.forget_deletions(leader)
         except (StorageError, EngineClosedError) as error:
-            logger.debug("shard %d keeps its remembered deletions for now: %s", leader.replica.id, error)
+            logger.debug("the removal of retained deletions in shard %d is postponed: %s", leader.replica.id, error)
             self._unswept[leader.replica.id] = self._oracle.last
         finally:
             self._forgetting.release()

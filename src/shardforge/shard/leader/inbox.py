@@ -89,7 +89,7 @@ class Inbox:
             try:
                 found = self._begin(sender, envelope)
             except Exception:  # must not affect the other calls in the frame
-                log.exception("a call of node %d has ended on an internal error", sender)
+                log.exception("a call from node %d failed with an internal error", sender)
                 found = internal_error()
             if isinstance(found, _Running):
                 found.framed = True

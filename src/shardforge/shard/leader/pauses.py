@@ -33,7 +33,7 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
             ends_by_itself = leader.pending.commits and not has_open_stream(leader)
             if leader.now() - began > seconds + (LOADS_SECONDS_MAX if ends_by_itself else 0):
                 raise ConsensusError(
-                    f"shard {leader.replica.id} holds what a large transaction has written",
+                    f"shard {leader.replica.id} has uncommitted writes of a large transaction",
                     hint="Try again when it has ended.",
                 )
             await leader.clock.sleep(POLL_SECONDS)

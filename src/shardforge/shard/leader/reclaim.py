@@ -178,7 +178,7 @@ async def count_missed(leader: Leader, incarnations: Sequence[int], lock_epoch: 
     """Durably record that these processes have lost the locks that they acquired before `lock_epoch`."""
     members = leader.oracle.members
     log.info(
-        "shard %d: nodes %s miss the reclaim",
+        "shard %d: nodes %s missed the lock reclaim",
         leader.replica.id,
         [members.get(incarnation) for incarnation in incarnations],
     )

@@ -61,7 +61,7 @@ def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
     log.error("shard %d: intents may be lost: %s", replica.id, damage)
     if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):
         return  # the catalog is rebuilt from its backup copy
-    replica.files.put_in_quarantine(f"it may lack parts of transactions over several shards: {damage.message}")
+    replica.files.put_in_quarantine(f"it may have lost parts of multi-shard transactions: {damage.message}")
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:

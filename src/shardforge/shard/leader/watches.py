@@ -195,7 +195,7 @@ class Watches:
             try:
                 there = await leaders.calls.to(node, WAKE, (number, has_news, watch.number if watch.ended else 0))
             except DatabaseError as error:
-                log.debug("node %d is not told of commits for now: %s", node, error)
+                log.debug("could not notify node %d of commits: %s", node, error)
                 watch.has_news |= has_news
                 await leaders.clock.sleep(RETRY_SECONDS)
                 there = node in leaders.oracle.members.values()

@@ -356,7 +356,9 @@ class Authority:
         state.silences = {incarnation: self._silence(state, incarnation, node) for incarnation, node in members.items()}
         dead = [incarnation for incarnation, seconds in state.silences.items() if seconds >= DEAD_SECONDS]
         if dead and not state.enrolling:
-            log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
+            log.warning(
+                "the processes of nodes %s are not responding, and are declared dead", [members[one] for one in dead]
+            )
             await self._enrol(state, dead, {})
 
     def _silence(self, state: ControllerState, incarnation: int, node: NodeId) -> float:

@@ -268,7 +268,7 @@ class Timekeeper:
             return False
         heir = heirs[self._hand_overs % len(heirs)]
         self._hand_overs, self._handed_over_ns = self._hand_overs + 1, now_ns
-        log.warning("node %d is to be the controller, because the clock of this node is wrong", heir)
+        log.warning("transferring the controller role to node %d, because the clock of this node is wrong", heir)
         state.time.usable = False
         state.meta.group.hand_over(heir)
         return True

@@ -24,7 +24,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.past_damage import read_past
 
 _PAIRS_AT_ONCE = 1000
-NO_CATALOG = "Nothing can be found without the catalog. Restore a backup into a new data directory: shardforge restore"
+NO_CATALOG = "No data is accessible without the catalog. Restore a backup into a new data directory: shardforge restore"
 
 
 def rebuild_catalog(

@@ -148,7 +148,7 @@ def _salvage_engine(
         engine = engines.open(engines.new_folder(path.parent))
         found(engine, log, (node,))
         engine.flush()
-        directory.repaired.append(f"shard {shard.id}: data files were damaged, and are made anew from its log")
+        directory.repaired.append(f"shard {shard.id}: data files were damaged, and were rebuilt from its log")
     elif engine is None and shard.id == META_SHARD:
         engine, damage = _catalog(directory, path, shard, node, said, log, engines, wall_us)
     elif engine is None:
@@ -159,7 +159,7 @@ def _salvage_engine(
             if log is None:
                 engine.close()
                 raise DamageError(damage)
-            commits = commits or "maybe the last commits, as data files do not tell what they have"
+            commits = commits or "possibly the last commits, because the metadata in its data files is unreadable"
     elif not applied_of(engine).index:  # the engine was never flushed, or its files are gone
         if shard.id == META_SHARD and (is_log_gone or (log is not None and log.base_index > FIRST)):
             engine.close()
@@ -198,7 +198,7 @@ def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bo
         engine = engines.open(path, damaged=kept)
     except DamageError as damage:
         return None, damage.message
-    said = "the shard's own records cannot be read"
+    said = "the shard's metadata cannot be read"
     if _has_own_records(engine, shard):
         if shard.id != META_SHARD:
             return engine, ""
@@ -249,7 +249,7 @@ def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> st
     """Return `said` if the rebuilt catalog lost data. Otherwise report a successful repair and return ""."""
     if is_lost:
         return said
-    directory.repaired.append(f"shard {META_SHARD}: data files were damaged, and are made anew of their copy: {said}")
+    directory.repaired.append(f"shard {META_SHARD}: data files were damaged, and were rebuilt from their copy: {said}")
     return ""
 
 
@@ -269,8 +269,8 @@ def _damaged_engine(
     try:
         lacking = engines.make_manifest(path, folder)
     except DamageError as error:
-        raise DamageError(f"{said}; and it cannot be made anew: {error.message}") from error
-    said += ". It was made anew from the data files: rows that were deleted of late may be there again"
+        raise DamageError(f"{said}; and it cannot be rebuilt: {error.message}") from error
+    said += ". It was rebuilt from the data files, so recently deleted rows may have reappeared"
     return engines.open(folder, damaged=True), said, lacking
 
 

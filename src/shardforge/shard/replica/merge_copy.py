@@ -81,7 +81,7 @@ class MergeCopy:
     def note(self, application: Application) -> None:
         """Record the keys and spans changed by a batch that the engine has written."""
         if application.files:
-            self.fail("a load has come between")
+            self.fail("a bulk load interrupted the copy")
         elif len(self._changed) > CHANGED_MAX:
             self.fail("it is written faster than it is copied")
         if self._failure is not None:

@@ -42,7 +42,9 @@ class Passes:
             try:
                 replica.pump()
             except Exception as error:  # noqa: BLE001 - a failure listener raised; continue with the other replicas
-                asyncio.get_running_loop().call_exception_handler({"message": "a pump has failed", "exception": error})
+                asyncio.get_running_loop().call_exception_handler(
+                    {"message": "a replica step failed", "exception": error}
+                )
         if self._unsynced:
             files, self._unsynced = self._unsynced, {}
             self._blocking.sync_files(list(files), partial(self._synced, files))

@@ -161,7 +161,7 @@ class Repair:
                 self._wake()
                 damaged = await self._taken
             except (DatabaseError, OSError) as error:  # includes TimeoutError
-                _log.info("shard %d: its data are still damaged: %s", machine.id, error)
+                _log.info("shard %d: its data is still damaged: %s", machine.id, error)
                 self._failures += 1
                 await self._with.clock.sleep(AGAIN_SECONDS)
             else:
@@ -177,7 +177,7 @@ class Repair:
             state = applied_of(staged)
             await self._applied(state.index)
             if self._log.term(state.index) != state.term:
-                raise DamageError("the log does not go on from what another node has")
+                raise DamageError("the local log does not match the state fetched from another node")
             await self._replay(staged)
         except BaseException:
             await blocking.run(partial(files.drop, staged))
@@ -225,7 +225,7 @@ class Repair:
     def _finish(self, damage: DamageError) -> None:
         self._since = None
         self._replaced()
-        self._machine.files.tell(f"{damage.message}. All data of the shard were copied from another node")
+        self._machine.files.tell(f"{damage.message}. All data of the shard was copied from another node")
 
     async def leap(self) -> None:
         """Replace the engine with another member's state, even if that is ahead, and skip the entries in between.
@@ -277,10 +277,10 @@ class Repair:
         if reached.index <= machine.applied:
             return ()
         if self._log.term(reached.index) != reached.term:
-            raise DamageError("the log does not go on from what another node has")
+            raise DamageError("the local log does not match the state fetched from another node")
         entries = self._group.reader.entries(machine.applied + 1, reached.index + 1, 1 << 62)
         if machine.sealed or not changes_rows_only(entries):
-            raise DamageError("what another node has was changed in more than rows")
+            raise DamageError("the state fetched from another node includes changes other than row writes")
         return entries
 
     async def resume(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -315,8 +315,8 @@ class Repair:
             raise
         machine.exchange(fresh)
         await blocking.run(fresh.close)
-        why = "a flush found no room" if machine.engine.damage is None else "a compaction met damage"
-        _log.info("shard %d: %s; its engine was opened again", machine.id, why)
+        why = "a flush ran out of disk space" if machine.engine.damage is None else "a compaction found corruption"
+        _log.info("shard %d: %s; its engine was reopened", machine.id, why)
 
     async def _replay(self, engine: Engine) -> None:
         """Bring an older state of this replica up to date by replaying the entries applied since."""
@@ -325,9 +325,11 @@ class Repair:
         replay.state = applied_of(engine)
         try:
             if replay.applied < self._log.base_index:
-                raise DamageError("the log does not go back to what another node has")
+                raise DamageError("the state fetched from another node is older than the local log")
             if machine.descriptor.absorbed and mvcc.description(engine) is None:
-                raise DamageError("the shard has grown since")  # The older state does not record its span.
+                raise DamageError(
+                    "the state is from before a merge of the shard"
+                )  # The older state does not record its span.
             while replay.applied < machine.applied:
                 entries = self._group.reader.entries(replay.applied + 1, machine.applied + 1, REPLAYED_BYTES)
                 if not entries:
@@ -371,7 +373,7 @@ class Repair:
             return  # the data files must be repaired first
         await machine.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
         log.damage, self._older = None, 0
-        machine.files.tell(f"{why.message}. The data have what was in it, so it was removed")
+        machine.files.tell(f"{why.message}. Its entries are already in the data files, so it was removed")
 
     # ---- shutdown --------------------------------------------------------------------------------
 

@@ -572,7 +572,7 @@ class Replica:
             try:
                 self.group.resign()
             except Exception:  # noqa: BLE001 - resigning may read the log; the replica must stop even if it fails
-                _log.exception("shard %d: it could not hand over before it stopped", self.id)
+                _log.exception("shard %d: could not transfer leadership before stopping", self.id)
         self._stop(error)
         self._wake_pump()
         self._with.on_failure(self, error)

@@ -39,7 +39,7 @@ def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
     if state.index == announced.index:
         return announced
     if state.index < announced.index or state.term > term:
-        raise StorageError("its state does not fit its announcement", "55000")
+        raise StorageError("the fetched state does not match the announced snapshot", "55000")
     return Snapshot(state.index, state.term, membership_of(staged), announced.data)
 
 

@@ -66,7 +66,9 @@ class Checkpoints:
         try:
             return await self._calls.to(owner, LINK, wanted)
         except DatabaseError as error:
-            log.info("node %d gives no links to shard %d, so its rows are fetched: %s", owner, shard.id, error)
+            log.info(
+                "node %d could not link the files of shard %d, so its rows are fetched: %s", owner, shard.id, error
+            )
             return False
 
     async def _own(self, shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, folder: Path) -> bool:

@@ -192,4 +192,4 @@ class Loans:
 
 
 def _refusal(shard: ShardId) -> StorageError:
-    return StorageError(f"shard {shard} cannot be lent at present", "55000")
+    return StorageError(f"shard {shard} cannot be shared with other processes now", "55000")

@@ -107,7 +107,7 @@ class Mirrors:
             # A shortage of open files is likely to persist.
             is_wanted = not isinstance(error, DatabaseError) or error.sqlstate != "53000"
         except Exception:  # the shard must remain eligible for another mirror
-            log.exception("the mirror of shard %d has ended on an internal error", shard.id)
+            log.exception("the mirror of shard %d failed with an internal error", shard.id)
             is_wanted = False
         self._places += 1
         await self._clock.sleep(PAUSES.first if is_wanted else self._longer_pause(shard.id))

@@ -143,7 +143,7 @@ class Fetch:
                             await self._blocking.run(partial(staging.drop, staged))
                     await self._clock.sleep(PAUSE_SECONDS)
         except (DatabaseError, TimeoutError) as error:
-            log.info("shard %d is not taken from another process of this machine: %r", shard, error)
+            log.info("could not copy shard %d from another process on this machine: %r", shard, error)
         return None
 
     # ---- files -----------------------------------------------------------------------------------
@@ -167,7 +167,7 @@ class Fetch:
             if not isinstance(error, DatabaseError) or error.sqlstate not in _UNREADABLE:
                 raise
             # The sender reads pairs through its engine, which detects the corruption and triggers a repair.
-            log.warning("shard %d is pulled from node %d as pairs: %s", shard, node, error)
+            log.warning("fetching shard %d from node %d as key-value pairs: %s", shard, node, error)
             return None
         return staged
 

@@ -71,7 +71,7 @@ class Pins:
     def _used(self, number: int, node: NodeId, now: float) -> _Pinned:
         pinned = self._pinned.get(number)
         if pinned is None:
-            raise StorageError("the snapshot is not kept any more", "55000")
+            raise StorageError("the snapshot has expired", "55000")
         pinned.node, pinned.used_at = node, now
         return pinned
 
@@ -161,7 +161,7 @@ class Pins:
             if (export := await making) is not None:
                 await self._blocking.run(export.close)
         except OSError as error:
-            log.info("the files of a snapshot stay until the next start: %s", error)
+            log.info("could not remove the files of a snapshot; the next start will: %s", error)
 
 
 async def _exported(exporter: Exporter, kind: str) -> Export | None:
@@ -169,7 +169,7 @@ async def _exported(exporter: Exporter, kind: str) -> Export | None:
         return await exporter(kind)
     # Sending pairs needs no disk space, and no file that holds only removed data.
     except (StorageError, OSError) as error:
-        log.info("a snapshot is sent as pairs, because its files cannot be had: %s", error)
+        log.info("sending a snapshot as key-value pairs, because its files are unavailable: %s", error)
         return None
 
 

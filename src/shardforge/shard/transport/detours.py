@@ -120,5 +120,5 @@ class Detours:
             raise NetworkError(f"another process has taken over as node {relayed.origin}", "08006")
         handler = self._handlers.get(relayed.method)
         if handler is None:
-            raise NetworkError(f'node {self._node} does not answer "{relayed.method}" by way of others', "08P01")
+            raise NetworkError(f'node {self._node} does not answer "{relayed.method}" when it is relayed', "08P01")
         return handler(relayed.origin, relayed.body)
