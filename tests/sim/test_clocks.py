@@ -34,6 +34,7 @@ from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
 from tests.asynchronous import given_by
+from tests.inprocess import run
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 from tests.sim.seeds import assert_noticed
@@ -146,10 +147,17 @@ async def test_a_repeated_commit_key_reports_the_time_of_its_commit(cluster: Clu
     await cluster.restart(1)
     await rows.add()
     assert lead_us(cluster) > SECOND, "timestamps differ from times"
-    client = await cluster.session(1)
-    await client.run("CREATE TABLE other (id int)", "BEGIN", "SET LOCAL shardforge.commit_key = '0'")
+    session = Session(cluster[1].instance, user="shardforge", database="shardforge")
+    for sql in (
+        "CREATE TABLE other (id int)",
+        "BEGIN",
+        "SET LOCAL shardforge.commit_key = '0'",
+        "INSERT INTO other VALUES (1)",
+    ):
+        await run(session, sql)
     with pytest.raises(QueryError, match="belongs to another transaction") as refusal:
-        await client.run("INSERT INTO other VALUES (1)", "COMMIT")
+        await run(session, "COMMIT")
+    await session.close()
     reported = datetime.fromisoformat(re.findall(r"committed at (.*) \(", refusal.value.detail)[0])
     assert 0 < (as_time(rows.moments[0]) - reported).total_seconds() < 2 * APART_SECONDS
 
