@@ -16,8 +16,11 @@ def _toml_value(value: Value) -> str:
     if isinstance(value, int):
         return str(value)
     if isinstance(value, str):
-        escaped = "".join(
-            f"\\u{ord(letter):04x}" if letter in '"\\' or not letter.isprintable() else letter for letter in value
-        )
-        return f'"{escaped}"'
+        return f'"{"".join(map(_escaped, value))}"'
     return f"[{', '.join(_toml_value(item) for item in value)}]"
+
+
+def _escaped(letter: str) -> str:
+    if letter.isprintable() and letter not in '"\\':
+        return letter
+    return f"\\u{ord(letter):04x}" if ord(letter) <= 0xFFFF else f"\\U{ord(letter):08x}"

@@ -121,6 +121,14 @@ def test_another_node_or_cluster_is_refused(tmp_path: Path, node_id: int, name: 
     open_directory(tmp_path).close()
 
 
+def test_any_cluster_name_is_read_back(tmp_path: Path) -> None:
+    name = 'a "b" \\ \n \x7f é 😀 \U000e0001'
+    for _ in range(2):
+        directory = open_directory(tmp_path, name=name)
+        assert directory.identity.name == name
+        directory.close()
+
+
 def test_a_newer_format_is_refused_in_words(tmp_path: Path) -> None:
     open_directory(tmp_path).close()
     file = tmp_path / "cluster" / "cluster.toml"
