@@ -572,10 +572,8 @@ def children(node: Any) -> tuple[Node, ...]:
             return (node.input,)
         case Apply(input=inner, plan=plan):
             return (inner, plan)
-        case HashJoin(left=left, right=right) | NestedLoop(left=left, right=right):
-            return (left, right)
-        case SetOperation(left=left, right=right):
-            return (left, right)
+        case HashJoin() | NestedLoop() | SetOperation():
+            return (node.left, node.right)
         case IndexJoin(left=left, scan=scan, hashed=hashed):
             return (left, scan) if hashed is None else (left, scan, hashed.right)
         case Parameter(input=inner, value=value):
