@@ -2,9 +2,9 @@
 
 Each object has an immutable descriptor (`descriptors`), stored as a row of the meta shard. DDL writes new descriptors
 in its own transaction, so they commit or roll back with the data. After the commit, the `store` of every process
-installs a new `snapshot` (`sharing`).
+installs a new `snapshot` (see `sharing`).
 
-A statement reads one snapshot from start to end. Two snapshots with different contents never share a version within a
-process. Table locks (`tablelocks`) keep DDL apart from a table's users. `keyspace` maps
-rows and index entries to keys.
+A statement uses one snapshot from start to end. Within a process, two snapshots with different contents never have the
+same version. Table locks (`tablelocks`) keep DDL from running concurrently with conflicting uses of a table. `keyspace`
+maps rows and index entries to keys.
 """

@@ -1,7 +1,8 @@
-"""What the names in a stored query meant when it was made. PURE.
+"""Records what the names in a stored query resolved to when the query was defined. PURE.
 
-A view, a policy, a rule and an SQL-standard body keep their text, and beside it the identity of all that it names.
-No later DDL changes either of them. `sql.bind.definitions` records and reads these bindings.
+Views, policies, rules and SQL-standard routine bodies are stored as text, together with the identity of every object
+that the text references. Later DDL changes neither the text nor these bindings. `sql.bind.definitions` records and
+reads them.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import msgspec
 
 
 class Sort(enum.StrEnum):
-    """The kinds of things that a text names."""
+    """The kinds of objects that stored text can reference."""
 
     RELATION = "relation"
     TYPE = "type"
@@ -25,39 +26,39 @@ class Sort(enum.StrEnum):
 
 
 class Binding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A name with all that its look-up depends on, and the result."""
+    """One resolved name: the inputs of its lookup, and the result."""
 
     sort: Sort
     written: tuple[str, ...]
     """The parts of the name, or the text of a constant."""
     types: tuple[int, ...] = ()
-    """The types of the arguments or operands, the two ends of a cast, or the type of a constant."""
+    """The types of the arguments or operands, the source and target of a cast, or the type of a constant."""
     details: tuple[str, ...] = ()
-    """The names of arguments and VARIADIC, or the modifier of an interval."""
+    """The argument names and VARIADIC, or the modifier of an interval."""
     oid: int = 0
     value: str = ""
-    """A constant in the stored formats, a collation's reference, a cast's method, or the schema of a catalog table."""
+    """A constant in stored format, a collation reference, a cast's method, or the schema of a catalog table."""
 
 
 class BoundRow(msgspec.Struct, frozen=True):
-    """The number and the name of each column that a table, a view or a composite type had."""
+    """The column numbers and names of a table, view or composite type at the time of binding."""
 
     oid: int
     columns: tuple[tuple[int, str], ...]
 
 
 class Bindings(msgspec.Struct, frozen=True):
-    """All names of one definition."""
+    """All bindings of one definition."""
 
     names: tuple[Binding, ...]
     rows: tuple[BoundRow, ...]
     routine: str = ""
-    """The name by which a body qualifies its parameters."""
+    """The name with which a routine body qualifies its parameters."""
 
     def oids(self, *sorts: Sort) -> set[int]:
-        """The objects of these kinds that the text names."""
+        """The oids of the referenced objects of the given kinds."""
         return {name.oid for name in self.names if name.oid and name.sort in sorts}
 
 
 StoredBindings = Bindings | None
-"""A definition of release 0.5.0 or earlier has None until it is converted, and is bound by its names."""
+"""None for a definition of release 0.5.0 or earlier that is not yet converted. It is bound by name instead."""

@@ -1,18 +1,19 @@
-"""The keys and the encoding of descriptors in the meta shard.
+"""Defines the keys and the encoding of the catalog's rows in the meta shard.
 
-    s catalog <kind> <database> <id>                     a descriptor: mark, tag, database, then msgpack
-    s catalogname <class> <database> <schema> <name>     the oid that holds a name (uniqueness among writers)
-    s counter <name>                                     the oid allocator, and the position of the log
+    s catalog <kind> <database> <id>                     a descriptor: version mark, tag, database, then msgpack
+    s catalogname <class> <database> <schema> <name>     the oid that owns a name (enforces unique names)
+    s counter <name>                                     the oid allocator, and the position of the catalog log
     s cataloglog <slot>                                  the changes of one commit (`sharing.journal`)
     s cluster settings                                   the settings of ALTER SYSTEM, and the cluster's role
-    s login key                                          what hides which roles exist (`passwords`)
+    s login key                                          the secret that hides which roles exist (`passwords`)
     s sequence <storage id>                              a sequence's position
     s statistics <database> <table>                      a table's statistics (`statistics`)
-    s dropped <storage id>                               stored rows that nothing names any more
+    s dropped <storage id>                               marks stored rows that are no longer referenced
 
-Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.
-The mark names a release that reads the row rightly. Earlier ones refuse the row, and so a backup that has it.
-Rows of 0.4.0 and earlier releases may lack the mark.
+Descriptors are msgpack maps keyed by field name, so older rows still decode after a field with a default is added.
+
+The version mark identifies a release that reads the row correctly. Earlier releases reject the row, and therefore any
+backup that contains it. Rows written by 0.4.0 or earlier may have no mark.
 """
 
 from __future__ import annotations
@@ -100,12 +101,12 @@ def descriptor_key(kind: str, database_id: int, oid: int) -> bytes:
 
 
 def name_key(name_class: str, database_id: int, schema_id: int, name: str) -> bytes:
-    """The row that makes a name unique: its value is the oid that holds it."""
+    """The key of the row that keeps a name unique. Its value is the oid that owns the name."""
     return meta_key("catalogname", name_class, database_id, schema_id, name)
 
 
 class NameOf(NamedTuple):
-    """The fields of a name's key."""
+    """The decoded fields of a `name_key`."""
 
     kind: str
     database: int
@@ -114,7 +115,7 @@ class NameOf(NamedTuple):
 
 
 def name_of(key: bytes) -> NameOf:
-    """Decode a key of `name_key`. This serves only to report which definitions are lost."""
+    """Decode a `name_key`. Used only to report which definitions are lost."""
     kind_end = key.index(_TEXT_END, len(NAME_PREFIX))
     database = kind_end + len(_TEXT_END) + 1
     schema = database + 9
@@ -133,24 +134,24 @@ def sequence_key(storage_id: int) -> bytes:
 
 
 def dropped_key(storage_id: int) -> bytes:
-    """The marker of stored rows to be removed."""
+    """The key of the marker that schedules stored rows for removal."""
     return meta_key("dropped", storage_id)
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """A sequence's reserved position: `last` was handed out (or may have been) when `called`."""
+    """A sequence's reserved position. If `called` is set, `last` may already have been handed out."""
 
     last: int
     called: bool
 
 
 class Dropped(msgspec.Struct, frozen=True, array_like=True):
-    """Stored rows of a table that was dropped, truncated or rewritten, or entries of its dropped indexes."""
+    """Marks for removal the rows of a dropped, truncated or rewritten table, or the entries of dropped indexes."""
 
     table: Table
-    """The table as it was: where its keys are follows from it."""
+    """The table's old descriptor, from which its keys are derived."""
     indexes: tuple[int, ...] = ()
-    """Key numbers of the indexes to remove; empty: all, rows included."""
+    """The key numbers of the indexes to remove. Empty means all of them, including the rows."""
 
 
 _position = msgspec.msgpack.Decoder(Position)
@@ -158,44 +159,45 @@ _dropped = msgspec.msgpack.Decoder(Dropped)
 
 
 def encode(value: Position | int) -> bytes:
-    """The stored form of a position or a counter."""
+    """Encode a sequence position or a counter."""
     return _encoder.encode(value)
 
 
 def decode_position(data: bytes) -> Position:
-    """A sequence's stored position."""
+    """Decode a sequence position."""
     return _position.decode(data)
 
 
 def encode_dropped(marker: Dropped, version: ClusterVersion) -> bytes:
-    """The stored form of a marker. Raises what `encode_row` does, because it may be committed before its table."""
+    """Encode a marker. Raises the same errors as `encode_row`, because a marker may commit before its table."""
     checked_version(marker.table, version)
     return _encoder.encode(marker)
 
 
 def decode_dropped(data: bytes) -> Dropped:
-    """A stored marker."""
+    """Decode a marker."""
     return _dropped.decode(data)
 
 
 def decode_int(data: bytes) -> int:
-    """A stored counter or oid."""
+    """Decode a counter or an oid."""
     value = msgspec.msgpack.decode(data)
     assert isinstance(value, int), "a counter holds an integer"
     return value
 
 
 def encode_row(database_id: int, descriptor: Descriptor, version: ClusterVersion) -> bytes:
-    """The stored form of a descriptor; `database_id` is 0 for databases and roles.
+    """Encode a descriptor. `database_id` is 0 for databases and roles.
 
-    `version` is the cluster's, or NEWEST for what is stored already. Raises: 55000 if a field needs a later one.
+    `version` is the cluster version, or NEWEST for a descriptor that is already stored. Raises: 55000 if a field
+    requires a later version.
     """
     mark = _MARKS[checked_version(descriptor, version)]
     return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:
-    """(database id, descriptor) of a stored row; StorageError for bytes that are not one."""
+    """Decode a row into (database id, descriptor). Raises StorageError if the bytes are not a valid row."""
     data = data[1:] if data[:1] in _MARKS.values() else data
     try:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])

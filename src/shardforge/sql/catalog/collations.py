@@ -1,8 +1,8 @@
-"""The collations that exist from the beginning: their names, and the order of each (`types.collation`).
+"""Defines the built-in collations: their names, and the sort order of each (see `types.collation`).
 
-A column keeps the name of such a collation. Of one that somebody has made it keeps a *reference*, with all that never
-changes of it: `16500:d:de` is number 16500, deterministic, and has the order of German.
-An `a` in place of the `d` also says that only ASCII has letters.
+A column stores a built-in collation by name. It stores a user-defined collation as a *reference*, which contains all of
+the collation's immutable properties. For example, `16500:d:de` has oid 16500, is deterministic, and sorts in German
+order. An `a` instead of the `d` additionally means that only ASCII characters count as letters.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from shardforge.sql.types.collation.values import BYTEA_ARRAY, innermost, key_ty
 from shardforge.sql.types.collation.weights import WEIGHTS, served_locales
 
 UTF8: Final = 6
-"""The number of the encoding in pg_collation."""
+"""The encoding's number in pg_collation."""
 BYTE_ORDER: Final = (
     # oid, name, provider, encoding, locale
     (100, "default", "d", -1, None),
@@ -35,7 +35,7 @@ BYTE_ORDERS: Final = frozenset(name for _, name, *_ in BYTE_ORDER)
 _ASCII_CTYPES: Final = frozenset({"C", "POSIX", "ucs_basic"})
 PROVIDERS: Final = {"libc": "c", "icu": "i", "builtin": "b"}
 NEWER: Final = {963: 16, 811: 17}
-"""The versions of PostgreSQL that have brought `unicode` and `pg_c_utf8`, by their oids."""
+"""The PostgreSQL versions that introduced `unicode` and `pg_c_utf8`, by collation oid."""
 _LIBC_LOCALE: Final = re.compile(r"(\w+)(?:\.(?i:utf-?8))?")
 _FIRST_OF_ICU: Final = 12342
 _SUFFIX: Final = "-x-icu"
@@ -48,14 +48,14 @@ _REFERENCE: Final = re.compile(r"(\d+):([adn]):(.*)")
 
 @cache
 def icu_collations() -> dict[str, tuple[int, str]]:
-    """(oid, locale) of those that order by a language, by name."""
+    """The (oid, locale) of each built-in ICU collation, by name."""
     found = {locale + _SUFFIX: (oid, locale) for oid, locale in enumerate(pgdata.icu_locales(), _FIRST_OF_ICU)}
     return found | {"unicode": (963, "und")}
 
 
 @cache
 def libc_collations() -> dict[str, tuple[int, str]]:
-    """(oid, ICU's locale) by the names that the C library has for languages: `de_DE`, `de_DE.utf8`, `de_DE.UTF-8`."""
+    """The (oid, ICU locale) for each libc locale name, such as `de_DE`, `de_DE.utf8` or `de_DE.UTF-8`."""
     found = filter(None, map(_OF_A_COUNTRY.fullmatch, pgdata.icu_locales()))
     places = sorted({(match[1], match[2]) for match in found})
     names = [
@@ -83,39 +83,39 @@ def _of_types() -> dict[int, int]:
 
 
 def exists(name: str) -> bool:
-    """Whether there is a collation of that name."""
+    """Whether a built-in collation has this name."""
     return name in _oids()
 
 
 def reference(oid: int, order: str, *, deterministic: bool, ascii_letters: bool) -> str:
-    """The reference to a collation that a column stores."""
+    """Build the reference that a column stores for a user-defined collation."""
     return f"{oid}:{'a' if ascii_letters else 'd' if deterministic else 'n'}:{order}"
 
 
 def has_ascii_letters(name: str) -> bool:
-    """Whether only ASCII has letters under a collation."""
+    """Whether a collation treats only ASCII characters as letters."""
     own = _REFERENCE.fullmatch(name)
     return name in _ASCII_CTYPES if own is None else own[2] == "a"
 
 
 def own_oid(name: str) -> int:
-    """The oid in a reference; 0 for a name."""
+    """The oid in a collation reference, or 0 for the name of a built-in collation."""
     found = _REFERENCE.fullmatch(name)
     return 0 if found is None else int(found[1])
 
 
 def renumbered(name: str, oid: int) -> str:
-    """A reference with another oid."""
+    """The same reference with a different oid."""
     return f"{oid}{name[name.index(':') :]}"
 
 
 def is_nondeterministic(name: str) -> bool:
-    """Whether different texts may be equal: whether a collation is not deterministic."""
+    """Whether a collation is nondeterministic, so that different strings can compare equal."""
     return not is_deterministic(order_of(name))
 
 
 def order_of(name: str, default: str = "") -> str:
-    """The order of a collation. `default` is the database's."""
+    """The sort order of a collation. `default` is the database's sort order."""
     if name in ("", "default"):
         return default
     own = _REFERENCE.fullmatch(name)
@@ -127,12 +127,12 @@ def order_of(name: str, default: str = "") -> str:
 
 
 def former_order_of(name: str) -> str:
-    """The order that a collation had up to release 0.3.0, where all locales of the C library had ICU's."""
+    """A collation's sort order up to release 0.3.0, in which all libc locales used ICU's order."""
     return libc_collations()[name][1] if name and name in libc_collations() else order_of(name)
 
 
 def column_order(collation: str, type_oid: int, default: str) -> str:
-    """The order in which keys hold a column; "" for rows, and under a nondeterministic collation."""
+    """The sort order of a column in keys. Returns "" for row types and for nondeterministic collations."""
     if key_type(type_oid) not in (oids.BYTEA, BYTEA_ARRAY):
         return ""
     if not collation and innermost(type_oid) == oids.NAME:
@@ -142,7 +142,7 @@ def column_order(collation: str, type_oid: int, default: str) -> str:
 
 
 def libc_order(locale: str) -> str | None:
-    """The order of a locale of the C library; None if there is no such locale for UTF-8."""
+    """The sort order of a libc locale, or None if no such UTF-8 locale exists."""
     parts = _LIBC_LOCALE.fullmatch(locale)
     name = "" if parts is None else parts[1]
     if name in ("C", "POSIX"):
@@ -153,7 +153,7 @@ def libc_order(locale: str) -> str | None:
 
 
 def builtin_locale(name: str) -> str:
-    """The usual spelling of a locale of the builtin provider. All have byte order. Raises: 42809, 0A000."""
+    """Normalize a locale name of the builtin provider. All of them sort in byte order. Raises: 42809, 0A000."""
     if name == "PG_UNICODE_FAST":
         raise unsupported(f'locale "{name}"', hint="C.UTF-8 has the same order.")
     if name not in ("C", "C.UTF-8", "C.UTF8"):
@@ -162,9 +162,10 @@ def builtin_locale(name: str) -> str:
 
 
 def locales_for_copy(database: Database) -> tuple[str, str]:
-    """The LC_CTYPE and the provider's locale that a database passes on to its copies.
+    """The LC_CTYPE and the provider locale that copies of a database inherit.
 
-    Up to release 0.6.0, the locale C gave the letters of Unicode. A copy of its rows needs a locale that has these.
+    Up to release 0.6.0, the C locale classified letters by Unicode. A copy of such a database needs a locale that does
+    the same.
     """
     ctype, locale = database.ctype, database.locale
     requested = letters_of(ctype, database.provider, locale)
@@ -175,7 +176,7 @@ def locales_for_copy(database: Database) -> tuple[str, str]:
 
 
 def check_extension(name: str, database: Database) -> None:
-    """Raises: 0A000 for citext under ASCII's letters, because its keys always have the lower case of Unicode."""
+    """Raises: 0A000 for citext in a database with ASCII-only letters, as citext keys always use Unicode lower case."""
     if name == "citext" and database.letters.ascii_collation:
         hint = (
             "Create the database with LC_CTYPE 'C.UTF-8' (builtin provider: BUILTIN_LOCALE), which has the same order."
@@ -189,5 +190,5 @@ def collatable(type_oid: int) -> bool:
 
 
 def collation_oid(name: str, type_oid: int) -> int:
-    """The oid of a column's collation; that of its type for ''."""
+    """The oid of a column's collation. For '', the oid of the type's default collation."""
     return own_oid(name) or _oids()[name] if name else _of_types().get(type_oid, 0)

@@ -1,9 +1,9 @@
-"""Descriptors: one immutable definition per object, kept as a row of the meta shard.
+"""Defines descriptors: the immutable definitions of catalog objects, each stored as a row of the meta shard.
 
-A descriptor is never changed in place: DDL writes a new one with a higher `version`. Columns, indexes and
-constraints are part of their table's descriptor, so that one row tells all that a statement on the table
-needs. Expressions (defaults, checks, index expressions, view queries) are kept as SQL text and bound again when
-used; names in them are resolved when they are stored. Fields are only ever added, with a default and a `Declared`.
+DDL never modifies a descriptor; it writes a new one with a higher `version`. A table's descriptor includes its columns,
+indexes and constraints, so one row has all that a statement on the table needs. Expressions (defaults, checks, index
+expressions, view queries) are stored as SQL text with resolved names, and are bound again on use. Fields are only ever
+added, each with a default and a `Declared` annotation.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
 from shardforge.versions import OLDEST, ClusterVersion, Declared
 
 ROWID_COLUMN = 2000
-"""Column id of the hidden row number of a table without a primary key: above every attnum (PostgreSQL: 1600)."""
+"""Column id of the hidden row number of a table without a primary key. It exceeds every attnum (at most 1600)."""
 
 ROWID_NAME = "(rowid)"
 
@@ -35,17 +35,17 @@ DATED_CTID_COLUMN = -8
 CTID_COLUMNS = (CTID_COLUMN, DATED_CTID_COLUMN)
 
 FIRST_USER_OID = 16384
-"""Smaller oids are PostgreSQL's own (pg_type, pg_proc, ...); ours are allocated from here on."""
+"""Lower oids belong to PostgreSQL's built-in objects (pg_type, pg_proc, ...). Ours are allocated from this one up."""
 
 PUBLIC_SCHEMA = 2200
 SUPERUSER = 10
 TEMPLATE1, TEMPLATE0, POSTGRES_DATABASE = 1, 4, 5
 DEFAULT_CTYPE = "C.UTF-8"
-"""The LC_CTYPE of new databases: Unicode's letters are letters."""
+"""The LC_CTYPE of new databases. It classifies letters by Unicode."""
 
 
 class NotNull(msgspec.Struct, frozen=True):
-    """The NOT NULL of a column as a constraint. A `local` one stays when the table's parents lose theirs."""
+    """A column's NOT NULL constraint. A `local` one remains when the table's parents drop theirs."""
 
     name: str
     validated: bool = True
@@ -68,20 +68,20 @@ class Column(msgspec.Struct, frozen=True):
     """Expression of a GENERATED ALWAYS AS (...) column."""
     dropped: bool = False
     hidden: bool = False
-    """The rowid of a table without a primary key: not in SELECT *."""
+    """True for the rowid of a table without a primary key, which SELECT * omits."""
     missing: str | None = None
-    """Text form of the value of rows older than the column (ADD COLUMN ... DEFAULT)."""
+    """The value, as text, that the column has in rows written before it was added (ADD COLUMN ... DEFAULT)."""
     collation: str = ""
     domain: int = 0
-    """The domain that it is of, or the array over one; `type_oid` and `typmod` are then those below it."""
+    """The column's domain, or array of a domain. `type_oid` and `typmod` then describe the base type."""
     virtual: bool = False
-    """Whether `generated` is computed when the column is read. Stored rows then have NULL in its place."""
+    """Whether `generated` is computed on read. Stored rows then hold NULL in this column."""
     not_null_constraint: NotNull | None = None
     semantics: Recorded = None
 
     @property
     def never_stores_null(self) -> bool:
-        """Whether every stored row has a value here. A NOT NULL that is NOT VALID holds only for new rows."""
+        """Whether no stored row has NULL in this column. A NOT VALID constraint applies only to new rows."""
         constraint = self.not_null_constraint
         return self.not_null and not self.virtual and (constraint is None or constraint.validated)
 
@@ -109,9 +109,9 @@ class ForeignKey(msgspec.Struct, frozen=True):
     initially_deferred: bool = False
     validated: bool = True
     delete_columns: tuple[int, ...] = ()
-    """The columns that ON DELETE SET NULL or SET DEFAULT sets; (): all."""
+    """The columns that ON DELETE SET NULL or SET DEFAULT sets. Empty means all."""
     parent: int = 0
-    """The foreign key of the partitioned table that it came with."""
+    """The foreign key of the partitioned table from which this one was cloned."""
     enforced: bool = True
 
 
@@ -152,7 +152,7 @@ class Trigger(msgspec.Struct, frozen=True):
     """SQL text over the rows `old` and `new`."""
     arguments: tuple[str, ...] = ()
     enabled: str = "O"
-    """pg_trigger.tgenabled: 'O' on, 'D' off, 'R' and 'A' for replicas, and always."""
+    """pg_trigger.tgenabled: 'O' enabled, 'D' disabled, 'R' replica only, 'A' always."""
     old_table: str = ""
     new_table: str = ""
     """Names of the transition tables."""
@@ -163,22 +163,22 @@ class Trigger(msgspec.Struct, frozen=True):
     """FROM of a constraint trigger."""
     comment: str | None = None
     parent: int = 0
-    """The trigger of the partitioned table that it came with."""
+    """The trigger of the partitioned table from which this one was cloned."""
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """A rule of row security: which rows of its table some roles may see, and which they may write."""
+    """A row security policy: which rows of a table the given roles may read and write."""
 
     oid: int
     name: str
     command: str = "*"
     """pg_policy.polcmd: 'r' SELECT, 'a' INSERT, 'w' UPDATE, 'd' DELETE, '*' all of them."""
     permissive: bool = True
-    """Whether the policy adds rows to those of other policies. A restrictive one takes rows away."""
+    """A permissive policy adds rows to those that other policies allow. A restrictive one removes rows."""
     roles: tuple[int, ...] = ()
-    """The roles that the policy applies to; empty for everybody."""
+    """The roles that the policy applies to. Empty means all roles."""
     using: View | None = None
-    """USING, as the WHERE of a query over the table. So it follows what it names as the query of a view does."""
+    """USING, stored as the WHERE clause of a query on the table, so its references are tracked like a view's."""
     check: View | None = None
     """WITH CHECK."""
     comment: str | None = None
@@ -209,14 +209,14 @@ class Table(msgspec.Struct, frozen=True):
     epoch: int = 0
     """Part of the table's identity in keys: TRUNCATE and rewrites give the table a new storage id."""
     storage_id: int = 0
-    """The table number in keys; differs from `id` after TRUNCATE or a rewrite."""
+    """The table number in keys. It differs from `id` after TRUNCATE or a rewrite."""
     options: tuple[str, ...] = ()
-    """Storage parameters, kept as given; only shard_key and sharding mean something here (see `sharding`)."""
+    """Storage parameters, stored as given. Only shard_key and sharding have an effect (see `sharding`)."""
     constraint_comments: dict[str, str] = {}
     row_estimate: float = -1.0
-    """Rows as ANALYZE of an older release has counted them, or -1. It counts until the table has statistics."""
+    """The row count from an older release's ANALYZE, or -1. Used until the table has statistics."""
     foreign_keys_off: bool = False
-    """DISABLE TRIGGER ALL: changes of its rows check no foreign key and carry out no action."""
+    """Set by DISABLE TRIGGER ALL: row changes skip foreign key checks and referential actions."""
     query: View | None = None
     """The query of a materialized view. Its column names are those of the table."""
     populated: bool = True
@@ -224,7 +224,7 @@ class Table(msgspec.Struct, frozen=True):
     on_commit: str = ""
     """The ON COMMIT action of a temporary table: 'drop', 'delete' (its rows), or '' for neither."""
     unlogged: bool = False
-    """Its rows are as durable as any, but no publication has them."""
+    """An unlogged table is as durable as any other, but is excluded from publications."""
     replica_identity: str = "d"
     """pg_class.relreplident."""
     triggers: tuple[Trigger, ...] = ()
@@ -236,33 +236,36 @@ class Table(msgspec.Struct, frozen=True):
     bound: PartitionBound | None = None
     """The bound of a partition."""
     row_security: bool = False
-    """Whether its policies hold."""
+    """Whether row security is enabled."""
     forces_row_security: bool = False
-    """Whether the policies hold for the table's owner, too."""
+    """Whether the policies also apply to the table's owner."""
     policies: tuple[Policy, ...] = ()
     inheritance: Inheritance | None = None
     rules: tuple[Rule, ...] = ()
     of_type: int = 0
     """The composite type that gives a typed table its columns."""
     truncated_epoch: int = 0
-    """The epoch that the last TRUNCATE has made."""
+    """The epoch that the last TRUNCATE started."""
     written_epoch: int = 0
-    """The last epoch that began with other rows while the table was published. Entries of the journal override it."""
+    """The last epoch that replaced the rows while the table was published. Journal entries override it."""
     readable_from: Annotated[dict[int, int], Declared(OLDEST, copied=False)] = {}
-    """The oldest snapshot that sees all of its storage and of each index, by their numbers (`sharing.readability`)."""
+    """The oldest snapshot that can read the storage and each index, by key number (`sharing.readability`)."""
     text_order: str | None = None
-    """The default order of texts in its stored expressions, which is its database's. None is byte order with the
-    collations of release 0.3.0: the C library's names have ICU's order, and no collation changes `upper` or `lower`."""
+    """The default sort order in its stored expressions, taken from its database.
+
+    None means byte order with the collations of release 0.3.0: libc names use ICU's order, and no collation affects
+    `upper` or `lower`.
+    """
     letters: StoredLetters = UNICODE_LETTERS
-    """Those of its database, for stored expressions that are bound without a catalog."""
+    """The database's letter classification, for stored expressions that are bound without a catalog."""
 
     @property
     def is_view(self) -> bool:
-        """Whether this table stands in for a view (`View.as_table`)."""
+        """Whether this table represents a view (`View.as_table`)."""
         return not self.indexes
 
     def constraint_names(self) -> set[str]:
-        """The names that its constraints have stored."""
+        """The stored names of the table's constraints."""
         names = {index.name for index in self.indexes if index.constraint}
         names.update(check.name for check in self.checks)
         names.update(key.name for key in self.foreign_keys)
@@ -275,7 +278,7 @@ class Table(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True):
-    """A view: its query as SQL text, and the `bindings` of the names in that."""
+    """A view: its query as SQL text, and the `bindings` of the names in that text."""
 
     id: TableId
     name: str
@@ -307,20 +310,20 @@ class View(msgspec.Struct, frozen=True):
     extension: str = ""
     """The extension that it belongs to."""
     former_names: tuple[str, ...] = ()
-    """The aliases by which 0.5.0 has kept names from before a rename: `t` a relation's, `t()` its columns'."""
+    """Aliases by which 0.5.0 recorded names from before a rename: `t` for a relation, `t()` for its columns."""
     bindings: StoredBindings = None
 
     def has_option(self, name: str) -> bool:
-        """Whether an option is on, which may be written in any way that a boolean is."""
+        """Whether a boolean option is on, in any valid spelling."""
         given = dict(option.split("=", 1) for option in self.options).get(name, "off").lower()
         return given == "on" or any(word.startswith(given) for word in ("true", "yes", "1"))
 
     def fires_instead(self, event: str) -> bool:
-        """Whether triggers carry out an 'i' INSERT, 'u' UPDATE or 'd' DELETE."""
+        """Whether an INSTEAD OF trigger handles the event: 'i' INSERT, 'u' UPDATE or 'd' DELETE."""
         return any(trigger.timing == "i" and event in trigger.events for trigger in self.triggers)
 
     def as_table(self) -> Table:
-        """A table that stands in for the view as the target of a change. It has no index and stores nothing."""
+        """A table that represents the view as the target of a write. It has no index and stores nothing."""
         columns = tuple(column for column in self.columns if not column.dropped)
         return Table(
             id=self.id,
@@ -338,7 +341,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class Sequence(msgspec.Struct, frozen=True):
-    """A sequence's definition; its position is a row of its own."""
+    """A sequence's definition. Its position is stored in a separate row."""
 
     id: TableId
     name: str
@@ -355,18 +358,18 @@ class Sequence(msgspec.Struct, frozen=True):
     owner: int = 10
     version: int = 1
     storage_id: int = 0
-    """Number of its position row; a new one starts it afresh when a transaction changes it."""
+    """The number of its position row. A transaction that changes the sequence starts a new row."""
     comment: str | None = None
     temporary_session: int = 0
     identity: bool = False
-    """Made by GENERATED ... AS IDENTITY: an internal part of its column."""
+    """Created by GENERATED ... AS IDENTITY, and therefore an internal part of its column."""
     acl: AccessList = None
     unlogged: bool = False
     """UNLOGGED has no effect and is kept for dumps."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True):
-    """A label of an enum: `order` is its stored value, its own for ever; labels are ordered by it."""
+    """An enum label. `order` is its stored value, which never changes and determines the sort order."""
 
     id: int
     """pg_enum.oid."""
@@ -375,7 +378,7 @@ class EnumLabel(msgspec.Struct, frozen=True):
 
 
 class Enum(msgspec.Struct, frozen=True):
-    """An enum type. Its oid tells that it is one (see `storedtypes.ENUM_OIDS`); the array over it has the next."""
+    """An enum type. Its oid is in `storedtypes.ENUM_OIDS`, and its array type has the next oid."""
 
     id: int
     name: str
@@ -389,13 +392,13 @@ class Enum(msgspec.Struct, frozen=True):
 
 
 DOMAIN_OIDS: Final = range(1 << 29, 1 << 30)
-"""Domains have even ones of these oids; the array over a domain has the next."""
+"""Domains have the even oids of this range. A domain's array type has the next oid."""
 
 
 class Domain(msgspec.Struct, frozen=True):
-    """A type with rules. Values are kept, compared and sent as those of `type_oid`, the type below all domains.
+    """A domain. Its values are stored, compared and sent as the underlying base type, `type_oid`.
 
-    `parent` is the domain that it was made of, whose rules hold as well. Checks are over a column called `value`.
+    `parent` is the domain that it is based on, whose constraints also apply. Checks refer to a column named `value`.
     """
 
     id: int
@@ -419,8 +422,10 @@ class Domain(msgspec.Struct, frozen=True):
 
 
 class RangeType(msgspec.Struct, frozen=True):
-    """A range type over another type. Its oid says which (`storedtypes.RANGE_OIDS`); the array over it, the multirange
-    type and the array over that have the next three."""
+    """A range type. Its oid encodes the subtype (`storedtypes.RANGE_OIDS`).
+
+    Its array type, its multirange type and the multirange's array type have the next three oids.
+    """
 
     id: int
     name: str
@@ -439,8 +444,7 @@ class RangeType(msgspec.Struct, frozen=True):
 
 
 class CompositeType(msgspec.Struct, frozen=True):
-    """A composite type. Its oid tells that it is one (see `storedtypes.COMPOSITE_OIDS`); the array over it has the
-    next."""
+    """A composite type. Its oid is in `storedtypes.COMPOSITE_OIDS`, and its array type has the next oid."""
 
     id: int
     name: str
@@ -453,12 +457,12 @@ class CompositeType(msgspec.Struct, frozen=True):
 
     @property
     def type_oid(self) -> int:
-        """The type's oid, which is its own id. Other row types have an oid beside their relation's."""
+        """The type's oid, which equals `id`. Other row types have an oid distinct from their relation's."""
         return self.id
 
     @property
     def array_type_oid(self) -> int:
-        """The array type over it."""
+        """The oid of its array type."""
         return self.id + 1
 
 
@@ -467,12 +471,12 @@ RowType = Table | View | CompositeType
 
 
 def fields_of(row: RowType) -> tuple[Column, ...]:
-    """The fields that values of a row type have."""
+    """The fields of a row type: its columns that are neither dropped nor hidden."""
     return tuple(column for column in row.columns if not column.dropped and not column.hidden)
 
 
 class Routine(msgspec.Struct, frozen=True):
-    """A function or procedure, with its body as text; it is compiled when it is called."""
+    """A function or procedure. Its body is stored as text and compiled when it is called."""
 
     id: int
     name: str
@@ -493,9 +497,9 @@ class Routine(msgspec.Struct, frozen=True):
     cost: float = 100.0
     rows: float = 0.0
     settings: tuple[tuple[str, str], ...] = ()
-    """The settings of its SET clauses, in force while the routine runs."""
+    """The settings of its SET clauses, which apply while the routine runs."""
     standard_body: bool = False
-    """Written as RETURN or BEGIN ATOMIC: `source` is that clause."""
+    """Whether the body is written as RETURN or BEGIN ATOMIC. `source` is then that clause."""
     operators: tuple[Operator, ...] = ()
     """The operators that call it."""
     aggregate: Aggregate | None = None
@@ -528,9 +532,9 @@ class Schema(msgspec.Struct, frozen=True):
 
 
 class Database(msgspec.Struct, frozen=True):
-    """A database: a set of schemas. Sessions see one.
+    """A database: a set of schemas. A session is connected to one database.
 
-    `ctype` and `locale` are what it reports (release 0.1.0 stored none, and reports C). `letters` is what it follows.
+    `ctype` and `locale` are only reported (release 0.1.0 stored none, so C is reported). `letters` determines behavior.
     """
 
     id: int
@@ -541,27 +545,27 @@ class Database(msgspec.Struct, frozen=True):
     acl: AccessList = None
     default_acls: tuple[DefaultPrivileges, ...] = ()
     template: bool = False
-    """Whether everybody who may create databases may copy it."""
+    """Whether any role with CREATEDB may copy it."""
     closed: bool = False
-    """Whether nobody can connect."""
+    """Whether connections are disallowed."""
     settings: dict[int, dict[str, str]] = {}
-    """The initial settings of sessions in this database, by role; 0 stands for all roles."""
+    """The initial settings of sessions in this database, by role oid. The key 0 applies to all roles."""
     collate: str = "C"
     provider: str = "c"
     locale: str = ""
     """Its LC_COLLATE, the provider of its default collation, and the locale of ICU or of the builtin provider."""
     text_order: str = ""
-    """The order that follows from these (`types.collation.orders`)."""
+    """The sort order derived from those three fields (`types.collation.orders`)."""
     connection_limit: int = -1
     revision: Annotated[int, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = 0
-    """The release whose results its functions have (`sharing.semantics`). A job raises it after an upgrade."""
+    """The release whose function semantics it uses (`sharing.semantics`). A job raises it after an upgrade."""
     version_changes: Annotated[int, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = 0
-    """How often a change of `postgresql_version` has changed such results."""
+    """The number of times that a change of `postgresql_version` has altered function results."""
     letters: StoredLetters = UNICODE_LETTERS
 
     @property
     def postgresql_version(self) -> int:
-        """The major version that the database reports, and whose catalog tables it has."""
+        """The major version that the database reports, and whose system catalogs it exposes."""
         return int(self.settings.get(0, {}).get(VERSION_SETTING, DEFAULT_VERSION))
 
 
@@ -586,8 +590,11 @@ class Role(msgspec.Struct, frozen=True):
     admin_of: tuple[int, ...] = ()
     """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
-    """Whether the role was made or changed since privileges are checked. Before, every login could do everything."""
+    """Whether the role was created or altered by a release that checks privileges.
+
+    Earlier, logins were unrestricted.
+    """
     memberships: tuple[Membership, ...] = ()
-    """The grants behind those roles of `member_of` for which an option INHERIT or SET was chosen."""
+    """The grants of those roles in `member_of` for which the INHERIT or SET option was specified."""
     needs_admin_option: bool = False
-    """Whether it has CREATEROLE with the meaning of PostgreSQL 16, which needs ADMIN on each managed role."""
+    """Whether its CREATEROLE has PostgreSQL 16 semantics, which require ADMIN on each managed role."""

@@ -1,8 +1,8 @@
-"""The extensions of one database, and which names mean their objects.
+"""Tracks the extensions installed in a database, and which names resolve to their objects.
 
-What a built-in extension consists of is known to `pgdata`; a database says only that it has it, and in which schema.
-Stored text spells such an object by its oid (`STORED_EXTENSION`), so no search path changes its meaning. An extension
-from files consists of ordinary objects.
+`pgdata` lists the contents of each built-in extension. A database records only that the extension is installed, and in
+which schema. Stored text references such an object by oid (`STORED_EXTENSION`), so the search path cannot change its
+meaning. An extension installed from files consists of ordinary objects.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from shardforge.versions import ClusterVersion, Declared
 PGAUDIT: Final = "pgaudit"
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 STORED_NEWER: Final = "pg_catalog.newer_"
-"""Stored text spells a function of PostgreSQL 16 to 18 by its oid, because a user's function may take its name."""
+"""Stored text references functions of PostgreSQL 16 to 18 by oid, because a user function may have the same name."""
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
-"""The names of all sources of functions and operators, but for `pgdata.NEWER`."""
+"""The names of all sources of functions and operators, except `pgdata.NEWER`."""
 STORED: Final = EVERY - {"intarray"}
-"""The sources that a bare name in stored text may mean. intarray would hide built-in operators such as `@>`."""
+"""The sources in which bare names in stored text resolve. intarray would shadow built-in operators such as `@>`."""
 
 
 class InitialPrivileges(msgspec.Struct, frozen=True):
-    """The access list that an extension has given an object, or one of its columns."""
+    """The access list that an extension set on an object or on one of its columns."""
 
     oid: int
     column: int
@@ -35,7 +35,7 @@ class InitialPrivileges(msgspec.Struct, frozen=True):
 
 
 class Extension(msgspec.Struct, frozen=True):
-    """An extension that a database has."""
+    """An extension installed in a database."""
 
     id: int
     name: str
@@ -44,13 +44,13 @@ class Extension(msgspec.Struct, frozen=True):
     owner: int = 10
     comment: str | None = None
     from_files: bool = False
-    """If so, the next three fields keep what its control file has said. Otherwise it is built in."""
+    """If True, the next three fields come from its control file. Otherwise the extension is built in."""
     relocatable: bool = False
     requires: tuple[str, ...] = ()
     no_relocate: tuple[str, ...] = ()
     members: tuple[int, ...] = ()
     dumped: tuple[tuple[int, str], ...] = ()
-    """The member tables and sequences whose contents belong in a dump, each with a WHERE clause or an empty text."""
+    """The member tables and sequences whose contents are dumped, each with a WHERE clause or an empty string."""
     privileges: tuple[InitialPrivileges, ...] = ()
     function_acls: Annotated[dict[int, tuple[Grant, ...]], Declared(ClusterVersion.V0_7, copied=True)] = {}
     """The access lists of a built-in extension's functions, where GRANT or REVOKE has changed them."""
@@ -62,7 +62,7 @@ class Extension(msgspec.Struct, frozen=True):
 
     @property
     def required(self) -> tuple[str, ...]:
-        """The names of the extensions that it needs."""
+        """The names of the extensions that it requires."""
         return self.requires if self.from_files else pgdata.extensions()[self.name].requires
 
 
@@ -78,24 +78,24 @@ class Extensions:
         return iter(self._by_id.values())
 
     def get(self, oid: int) -> Extension | None:
-        """The extension with an oid."""
+        """Look up an extension by oid."""
         return self._by_id.get(oid)
 
     def named(self, name: str) -> Extension | None:
-        """The extension of that name."""
+        """Look up an extension by name."""
         return next((extension for extension in self if extension.name == name), None)
 
     def owner_of(self, oid: int) -> Extension | None:
-        """The extension that an object with a fixed oid belongs to, if the database has it."""
+        """The extension that owns the object with this fixed oid, if it is installed."""
         return self.named(pgdata.extension_of(oid)) if oid in pgdata.EXTENSION_OIDS else None
 
     def changed(self, oid: int, extension: Extension | None) -> Extensions:
-        """The set with an extension put in, or taken out."""
+        """Return a copy with an extension added or replaced, or removed if `extension` is None."""
         others = (known for known in self if known.id != oid)
         return Extensions(others if extension is None else (*others, extension))
 
     def inside(self, schema_ids: Iterable[int]) -> frozenset[str]:
-        """The names of the built-in ones whose objects are in one of the schemas."""
+        """The names of the built-in extensions installed in any of the given schemas."""
         if not self._by_id:
             return frozenset()
         wanted = set(schema_ids)

@@ -1,7 +1,8 @@
-"""Access lists: the privileges granted on objects, and the default privileges of future objects.
+"""Defines access lists: the privileges granted on objects, and the default privileges of future objects.
 
-PostgreSQL 17 added MAINTAIN to a table's ALL. An item with all seven older rights therefore implies MAINTAIN once its
-database reports 17, as it would after a dump and a restore. So a change of the version rewrites no list.
+PostgreSQL 17 added MAINTAIN to ALL on a table. An item with all seven older privileges therefore implies MAINTAIN once
+its database reports version 17, as it would after a dump and restore. Changing the version thus needs no rewrite of
+access lists.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ DEFAULTS: Final = {
 """The default rights of PUBLIC and of the owner, by kind of object."""
 MAINTAIN: Final = "m"
 MAINTAIN_SINCE: Final = 17
-"""The version of PostgreSQL from which on MAINTAIN is among all rights on a table."""
+"""The first PostgreSQL version in which ALL on a table includes MAINTAIN."""
 
 PRIVILEGES: Final = {
     "r": "SELECT",
@@ -48,7 +49,7 @@ PRIVILEGES: Final = {
     "A": "ALTER SYSTEM",
     MAINTAIN: "MAINTAIN",
 }
-"""The letters in an item."""
+"""The privilege for each letter of an access list item."""
 
 _ALL_BEFORE_MAINTAIN: Final = DEFAULTS["r"][1]
 
@@ -57,17 +58,17 @@ class Grant(msgspec.Struct, frozen=True):
     """One item of an access list: a role's rights on an object, in PostgreSQL's letters."""
 
     grantee: int
-    """0: PUBLIC."""
+    """The role's oid, or 0 for PUBLIC."""
     rights: str
     grantor: int
     options: str = ""
     """The rights that have the grant option."""
     explicit: bool = False
-    """Whether the letters alone decide about MAINTAIN."""
+    """If True, the item includes MAINTAIN only if its letter is present. MAINTAIN is never implied."""
 
 
 AccessList = tuple[Grant, ...] | None
-"""An object's grants; None when nothing was granted or revoked, so the defaults hold."""
+"""An object's grants. None means that nothing was granted or revoked, so the defaults apply."""
 
 
 def _implied(letters: str) -> str:
@@ -81,7 +82,7 @@ def _without_maintain(grant: Grant) -> Grant:
 
 
 def spelled_out(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
-    """A stored list with a letter for every right that it gives in a database of this version."""
+    """Expand a stored list so that every privilege that it implies in this version has its letter."""
     if version < MAINTAIN_SINCE:
         return grants
     return tuple(
@@ -90,7 +91,7 @@ def spelled_out(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
 
 
 def as_stored(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
-    """The reverse of `spelled_out`. An item keeps the form of older releases if that means the same."""
+    """The inverse of `spelled_out`. An item keeps the format of older releases if that is equivalent."""
     plain = tuple(map(_without_maintain, grants))
     return tuple(
         old if (meant.rights, meant.options) == (grant.rights, grant.options) else replace(grant, explicit=True)
@@ -99,18 +100,18 @@ def as_stored(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
 
 
 def as_shown(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
-    """A stored list with the letters that clients of this version know."""
+    """Convert a stored list to the letters that clients of this version understand."""
     if version >= MAINTAIN_SINCE:
         return spelled_out(grants, version)
     return tuple(grant for grant in map(_without_maintain, grants) if grant.rights)
 
 
 class DefaultPrivileges(msgspec.Struct, frozen=True):
-    """ALTER DEFAULT PRIVILEGES: what is granted on the objects that a role will make."""
+    """An ALTER DEFAULT PRIVILEGES entry: the grants on objects that a role creates in the future."""
 
     role: int
     schema: int
-    """0: in any."""
+    """The schema's oid, or 0 for all schemas."""
     kind: str
     """pg_default_acl.defaclobjtype."""
     acl: tuple[Grant, ...]
@@ -122,7 +123,7 @@ class Membership(msgspec.Struct, frozen=True):
     role: int
     admin: bool = False
     inherit: bool | None = None
-    """None: the member's attribute INHERIT decides, as in PostgreSQL 15."""
+    """If None, the member's INHERIT attribute applies, as in PostgreSQL 15."""
     may_set: bool = True
     grantor: str = ""
-    """The name of who gave it, if that is known. It only keeps the grants apart."""
+    """The grantor's name, if known. Used only to distinguish grants."""

@@ -1,4 +1,4 @@
-"""The built-in functions that not everybody may call.
+"""Restricts calls to privileged built-in functions.
 
 Source: PostgreSQL 15, src/backend/catalog/system_functions.sql.
 """
@@ -26,7 +26,7 @@ _FAMILY_FOR_MONITORS: Final = "pg_ls_"
 
 
 def may_call(name: str, roles: Container[int]) -> bool:
-    """Whether somebody who is no superuser, and has the rights of these roles, may call a built-in function."""
+    """Whether a non-superuser with the privileges of `roles` may call a built-in function."""
     if name in _FOR_SUPERUSERS or name.startswith(_FAMILIES_FOR_SUPERUSERS):
         return False
     return not name.startswith(_FAMILY_FOR_MONITORS) or MONITOR in roles

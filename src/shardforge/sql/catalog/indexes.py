@@ -1,4 +1,4 @@
-"""The descriptors of indexes. They are stored as a part of their table's: see `descriptors`."""
+"""Defines index descriptors, which are stored inside their table's descriptor (see `descriptors`)."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from shardforge.sql.types.oids import CITEXT
 from shardforge.versions import ClusterVersion, Declared
 
 KEYS_CHANGED: Final = 7
-"""The revision from which keys of citext and trigrams take U+0130 for an i, and trigrams have vowel signs in words."""
+"""The first revision in which citext and trigram keys fold U+0130 to i, and trigram words include vowel signs."""
 TRIGRAM_CLASSES: Final = ("gin_trgm_ops", "gist_trgm_ops")
 
 
 def may_hold_citext(type_oid: int) -> bool:
-    """Whether values of a type may contain citext. A row type may get such a field at any time."""
+    """Whether values of a type may contain citext. True for row types, which can gain such a field at any time."""
     oid = element_of(type_oid) or type_oid
     oid = range_of(oid) or oid
     return (subtype_of(oid) or oid) == CITEXT or oid in RECORD_OIDS
 
 
 def key_oid(type_oid: int, key_revision: int) -> int:
-    """The type as which values are encoded in keys of that revision."""
+    """The type used to encode values in keys of the given revision."""
     return type_oid if key_revision >= KEYS_CHANGED else with_dotted_i(type_oid)
 
 
@@ -43,53 +43,55 @@ class IndexColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     sort_keys: str = ""
-    """The order of a nondeterministic collation, whose keys stand for the texts, with its version; else ""."""
+    """The versioned sort order of a nondeterministic collation, whose sort keys replace the strings. Otherwise ""."""
     order: str = ""
-    """The order of a deterministic collation (`types.collation.orders`), with its version; "" for byte order."""
+    """The versioned sort order of a deterministic collation (`types.collation.orders`), or "" for byte order."""
     digest: str = ""
-    """The digest of the library ICU that has made the keys of either. Releases up to 0.4.0 store none."""
+    """The digest of the ICU library that produced the keys for either order. Releases up to 0.4.0 stored none."""
     grouped: bool = False
-    """Whether its entries are kept by networks, or by the widths of ranges (`regions`). One column at most is."""
+    """Whether entries are grouped by network or by range width (see `regions`). At most one column is grouped."""
     sorted_terms: bool = False
-    """Whether the terms of btree_gin begin as the values do. Otherwise a long value has only its digest."""
+    """Whether btree_gin terms start with the value's prefix. Otherwise the term of a long value is only its digest."""
     key_revision: KeyRevision = 0
 
     @property
     def has_older_keys(self) -> bool:
-        """Whether a later revision encodes its values otherwise."""
+        """Whether a later revision encodes this column's values differently."""
         is_affected = self.operator_class in TRIGRAM_CLASSES or may_hold_citext(self.type_oid)
         return is_affected and self.key_revision < KEYS_CHANGED
 
     @property
     def has_one_key_per_value(self) -> bool:
-        """Whether values that `=` takes for equal surely have the same key, under any collation of a query."""
+        """Whether values that are equal under `=` are guaranteed to have the same key, whatever the query's
+        collation.
+        """
         return not (self.sort_keys or self.has_older_keys)
 
     @property
     def recorded_sort_keys(self) -> str:
-        """The name under which the keys of `sort_keys` are made."""
+        """The name of the `sort_keys` order, including the library digest."""
         return self.sort_keys and with_digest(self.sort_keys, self.digest)
 
     @property
     def recorded_order(self) -> str:
-        """The name under which the keys of `order` are made."""
+        """The name of `order`, including the library digest."""
         return self.order and with_digest(self.order, self.digest)
 
 
 TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
-"""integer[], tsvector, hstore and ltree: their default GiST classes are about the parts of values."""
+"""integer[], tsvector, hstore and ltree, whose default GiST classes index the elements of a value."""
 
 
 NEAREST: Final = ("ivfflat", "hnsw")
-"""The methods of extension vector. Their indexes store no entries: `sql.vectors` keeps them in memory."""
+"""The access methods of the vector extension. Their indexes store no entries; `sql.vectors` holds them in memory."""
 
 
 class Index(msgspec.Struct, frozen=True):
-    """An index; the primary one holds the rows themselves.
+    """An index. The primary index stores the rows themselves.
 
-    `number` is its part in keys: 1 for the primary one, else its oid, or another one that REINDEX allocates. No other
-    index of the table ever has it. What a failed CREATE INDEX wrote is removed later, and must not be where the next
-    one writes. (Indexes made by release 0.1.0 count from 2.)
+    `number` identifies the index in keys. It is 1 for the primary index, and otherwise the index's oid or a new oid
+    that REINDEX allocates. A table never reuses a number, because the entries of a failed CREATE INDEX are removed
+    later and must not overlap those of the next index. (Release 0.1.0 numbered indexes from 2.)
     """
 
     id: TableId
@@ -100,44 +102,53 @@ class Index(msgspec.Struct, frozen=True):
     primary: bool = False
     predicate: str | None = None
     state: str = "public"
-    """'public'; or, while it is built or dropped beside writers and not read, 'write_only' or 'delete_only' (see
-    `ddl.indexes.concurrently`). Only in memory 'newer': public, but not read, as its entries are newer than the
-    snapshot; and 'stale': public, but it takes no new entries (`stored.staleness`)."""
+    """Normally 'public'. During a concurrent build or drop it is 'write_only' or 'delete_only', and the index is not
+    read (see `ddl.indexes.concurrently`). Two more states of a public index exist only in memory. A 'newer' index is
+    not read, because its entries are newer than the snapshot. A 'stale' index accepts no new entries
+    (`stored.staleness`).
+    """
     constraint: bool = False
-    """Made by PRIMARY KEY or UNIQUE rather than CREATE INDEX."""
+    """Whether PRIMARY KEY or UNIQUE created it, rather than CREATE INDEX."""
     constraint_oid: int = 0
     include: tuple[int, ...] = ()
     method: str = "btree"
     options: tuple[str, ...] = ()
-    """Storage parameters, kept as given (`fillfactor=70`); only those of vector indexes change anything here."""
+    """Storage parameters, stored as given (`fillfactor=70`). Only those of vector indexes have an effect."""
     comment: str | None = None
     deferrable: bool = False
     initially_deferred: bool = False
     declared_primary: bool = False
-    """A PRIMARY KEY that does not hold the rows, so that `primary` is false. It has a nondeterministic collation, or it
-    is deferrable. Then `unique` is false too, as two rows may have the same key for a while."""
+    """A PRIMARY KEY that does not store the rows, so `primary` is false.
+
+    It either has a nondeterministic collation or is deferrable. If it is deferrable, `unique` is also false, because
+    two rows may temporarily have the same key.
+    """
     nulls_not_distinct: bool = False
-    """Whether a unique index holds NULL once."""
+    """Whether a unique index treats NULLs as equal (NULLS NOT DISTINCT)."""
     exclusion: tuple[int, ...] = ()
     """The oid of each column's operator in an EXCLUDE constraint. No two rows may satisfy them all."""
     parent: int = 0
-    """The index of the partitioned table that it is a part of."""
+    """The index of the partitioned table that this index is attached to."""
     replica_identity: bool = False
     clustered: bool = False
-    """Named by CLUSTER: dumps say so. Rows stay where their primary key puts them."""
+    """Set by CLUSTER, and used only for dumps. Rows remain in primary key order."""
     computed_by: tuple[str, ...] | None = None
-    """The recorded orders of ICU that its expressions and its predicate have used; None: there are none, or a release
-    up to 0.4.0 has stored it (`sharing.libraries`)."""
+    """The recorded ICU orders that its expressions and predicate used (`sharing.libraries`).
+
+    None if there are none, or if a release up to 0.4.0 stored the index.
+    """
     scattered: bool = False
-    """Whether its entries lie by their own hash although it has the shard key, because it compares that by a
-    nondeterministic collation."""
+    """Whether its entries are distributed by their own hash even though it includes the shard key.
+
+    This is needed when it compares the shard key under a nondeterministic collation.
+    """
     semantics: Recorded = None
     is_twin: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
-    """Whether a background rebuild has made it. A new controller drops what its predecessor has left."""
+    """Whether a background rebuild created it. A new controller drops such indexes left by its predecessor."""
 
     @property
     def has_older_keys(self) -> bool:
-        """Whether a later revision encodes one of its columns otherwise."""
+        """Whether a later revision encodes any of its columns differently."""
         return any(part.has_older_keys for part in self.columns)
 
     @property
@@ -147,37 +158,41 @@ class Index(msgspec.Struct, frozen=True):
 
     @property
     def recorded_orders(self) -> tuple[str, ...]:
-        """The orders in which its columns have keys."""
+        """The recorded sort orders of its key columns."""
         return tuple(
             [one.recorded_order or one.recorded_sort_keys for one in self.columns if one.order or one.sort_keys]
         )
 
     @property
     def is_computable(self) -> bool:
-        """Whether its expressions and its predicate give at this node what they gave when the entries were made."""
+        """Whether this node evaluates its expressions and predicate as they were evaluated when the entries were
+        written.
+        """
         return not self.computed_by or all(map(is_current, self.computed_by))
 
     @property
     def is_usable(self) -> bool:
-        """Whether this node has the libraries to find and to make its entries."""
+        """Whether this node has the libraries needed to look up and write its entries."""
         return self.is_computable and all(map(is_available, self.recorded_orders))
 
     @property
     def inverted(self) -> bool:
-        """Whether its entries are terms of values: a row has many of them. GiST is kept so where GIN has such a class,
-        and else in the order of its columns."""
+        """Whether the index is inverted: its entries are terms extracted from values, and a row can have many.
+
+        A GiST index is inverted if GIN has a corresponding operator class. Otherwise it is ordered by its columns.
+        """
         if self.method != "gist":
             return self.method in ("gin", *NEAREST)
         return any(p.type_oid in TERM_TYPES or p.operator_class == "gist_trgm_ops" for p in self.columns)
 
     @property
     def needs_backfill(self) -> bool:
-        """Whether building it walks the table: to write entries, or to meet the errors of its expressions."""
+        """Whether building it scans the table, either to write entries or to raise errors from its expressions."""
         return self.method not in NEAREST or self.predicate is not None or self.columns[0].expression is not None
 
     @property
     def plain(self) -> bool:
-        """Whether the entries of a row are made of its columns alone, and each row has its own."""
+        """Whether every row has its own entries, derived from its column values alone."""
         computed = any(p.expression is not None or p.sort_keys for p in self.columns)
         return not (computed or self.guarded or self.predicate is not None or self.state == "delete_only")
 
@@ -188,17 +203,17 @@ class Index(msgspec.Struct, frozen=True):
 
     @property
     def admits_once(self) -> bool:
-        """Whether two rows never have the same key in the end."""
+        """Whether keys are unique, at the latest once deferred checks have run."""
         return self.unique or (self.deferrable and not self.exclusion)
 
     @property
     def guarded(self) -> bool:
-        """Whether its constraint is checked when all rows of a statement have been written."""
+        """Whether its constraint is checked only after a statement has written all of its rows."""
         return self.deferrable or bool(self.exclusion)
 
 
 _VECTOR_DEFAULTS: Final = {"m": 16, "ef_construction": 64, "lists": 100}
-"""pgvector's."""
+"""The defaults of pgvector."""
 
 
 def vector_option(index: Index, name: str) -> int:

@@ -1,7 +1,7 @@
-"""Tables that inherit from others (INHERITS): their parents and children, and what they have from whom.
+"""Describes table inheritance (INHERITS): parents, children, and the origin of columns and checks.
 
-Each table of an inheritance tree has rows, indexes and constraints of its own. A statement on a parent that does not
-say ONLY affects its descendants' rows, too.
+Each table in an inheritance tree has its own rows, indexes and constraints. Without ONLY, a statement on a parent also
+affects the rows of its descendants.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 from shardforge.ids import TableId
 
 OWNER_COLUMN: Final = 2001
-"""The hidden column with the oid of a row's table, for statements that change an inheritance tree."""
+"""The hidden column that holds the oid of a row's table, for statements that modify an inheritance tree."""
 
 
 class Descent(msgspec.Struct, frozen=True):
@@ -23,14 +23,14 @@ class Descent(msgspec.Struct, frozen=True):
     parents: int = 0
     """The number of parents that have the column or check."""
     local: bool = True
-    """Whether the table has it of its own, too, and so keeps it without them."""
+    """Whether the table also defines it locally, and so keeps it when no parent has it."""
 
 
 OWN: Final = Descent()
 
 
 class Inheritance(msgspec.Struct, frozen=True):
-    """A table's place in its inheritance tree. Anything missing from `columns` and `checks` is its own."""
+    """A table's position in its inheritance tree. Columns and checks that are not listed are local."""
 
     parents: tuple[TableId, ...] = ()
     children: tuple[TableId, ...] = ()
@@ -41,7 +41,7 @@ class Inheritance(msgspec.Struct, frozen=True):
 
 
 class InheritanceMap:
-    """Finds a row's table in an inheritance tree, by its `OWNER_COLUMN`. A new row is in the table that is named."""
+    """Finds a row's table in an inheritance tree by its `OWNER_COLUMN`. New rows go to the statement's target table."""
 
     def __init__(self, named: int) -> None:
         self._named = named

@@ -1,16 +1,16 @@
-"""An index in the key space: the key of an entry, and the spans of keys that a condition selects.
+"""Maps index entries to keys, and conditions to key spans.
 
     hash       h <bucket> <table> <index> <index columns> [<primary key>]     bucket of the index columns
     colocated  g <hash> <shard key> <table> <index> <the other columns> ...    when the index holds the shard key
     range      r <table> <index> <index columns> [<primary key>]
 
-The primary index holds the rows; an entry of another holds the row's key. An entry of an index that is not unique, or
-that has a NULL in a unique one, ends with the primary key. PURE.
-A column with an `order` holds the sort key of its text. Callers give texts, and the shard key stays as it is.
-A `grouped` column holds what `regions` says. The bucket is then that of the columns before it, and of its group.
+The primary index stores the rows. A secondary entry stores the row's key, and its own key ends with the primary key if
+the index is not unique or the entry contains a NULL. PURE.
+A column with an `order` is stored as a sort key, except in the shard key. Callers always pass the strings. A `grouped`
+column is encoded by `regions`, and the bucket then depends on its group and on the preceding columns.
 
-A whole colocated table lies among everything that has a shard key. `owner` tells its keys from the others, and `onward`
-leads a scan from tenant to tenant (`Reader.scan_index`).
+A colocated table is interleaved with all other data that has a shard key. `owner` recognizes the table's keys, and
+`onward` lets a scan skip from tenant to tenant (`Reader.scan_index`).
 """
 
 from __future__ import annotations
@@ -51,18 +51,18 @@ _pack_place = struct.Struct(">II").pack
 
 
 class Limit(NamedTuple):
-    """One end of a range over a column."""
+    """One bound of a range condition on a column."""
 
     value: Any
     inclusive: bool
     of_right: bool = False
-    """Whether the limit is on the right edge of a shape instead of the left. Limits of shapes are numbers."""
+    """Whether the bound applies to a shape's right edge instead of its left. Bounds on shapes are numbers."""
     more: tuple[Any, ...] = ()
-    """The values of the following columns, which have the same direction. None of them is NULL."""
+    """Bounds on the following columns, which have the same sort direction. None of them is NULL."""
 
 
 class Beginning(NamedTuple):
-    """The value of a limit that stands for all texts whose sort keys begin with these bytes, none of which is zero."""
+    """A bound that matches all strings whose sort keys start with this prefix. The prefix has no zero byte."""
 
     key: bytes
 
@@ -81,7 +81,7 @@ def storage_number(table: Table) -> int:
 
 
 def ctid_column(table: Table) -> int | None:
-    """The column whose values are the numbers of the ctids: the row number, or an integer that is the whole key."""
+    """The column from which ctids are derived: the row number, or an integer that is the entire primary key."""
     parts = table.indexes[0].columns
     last = column_of(table, parts[-1].column_id)
     return last.id if last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23)) else None
@@ -93,31 +93,31 @@ _TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTE
 
 
 def _key_type(table: Table, part: IndexColumn) -> int:
-    """The type of what keys have of a column."""
+    """The type of the value that keys store for a column, which may be a sort key or a region key."""
     if part.grouped:
         return _BYTEA
     return key_type(encoded_type(table, part)) if part.order or part.sort_keys else encoded_type(table, part)
 
 
 def encoded_type(table: Table, part: IndexColumn) -> int:
-    """The type as which keys encode the values of a column."""
+    """The type used to encode a column's values in keys."""
     oid = part.type_oid if part.column_id == 0 else column_of(table, part.column_id).type_oid
     return key_oid(oid, part.key_revision)
 
 
 def shard_key_types(table: Table, shard_key: Sequence[int]) -> list[int]:
-    """The same for the shard key, which has the revision of the primary index in all indexes."""
+    """The encoded types of the shard key. Every index encodes it with the revision of the primary index."""
     revision = max(part.key_revision for part in table.indexes[0].columns)
     return [key_oid(column_of(table, attnum).type_oid, revision) for attnum in shard_key]
 
 
 def has_older_row_keys(table: Table) -> bool:
-    """Whether a later revision encodes the primary key or the shard key otherwise."""
+    """Whether a later revision encodes the primary key or the shard key differently."""
     return has_older_entries(table, table.indexes[0])
 
 
 def has_older_entries(table: Table, index: Index) -> bool:
-    """Whether a later revision encodes an index's columns otherwise, or the shard key that may lead them."""
+    """Whether a later revision changes the encoding of an index's columns, or of a shard key that prefixes them."""
     if (shard_key := table.sharding.shard_key) and DOTTED_CITEXT in shard_key_types(table, shard_key):
         return index.primary or index.has_older_keys or set(shard_key) <= {part.column_id for part in index.columns}
     return index.has_older_keys
@@ -130,13 +130,13 @@ def key_columns(table: Table, index: Index) -> list[KeyColumn]:
 
 
 def equal_places(index: Index) -> list[int]:
-    """The columns of an exclusion constraint that must be equal for two rows to conflict."""
+    """The positions of the columns that an exclusion constraint compares with `=`."""
     rows = map(pgdata.operator_by_oid, index.exclusion)
     return [place for place, row in enumerate(rows) if row is not None and row.oprname == "="]
 
 
 def guard_of(index: Index) -> Index:
-    """The index of the guards of a deferrable key or an exclusion constraint, see `deferrable_keys`."""
+    """The index that holds the guard keys of a deferrable key or exclusion constraint (see `deferrable_keys`)."""
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))
@@ -144,7 +144,7 @@ def guard_of(index: Index) -> Index:
 
 
 def is_misplaced(table: Table, index: Index) -> bool:
-    """Whether equal values of an index may lie apart, because its collation ignores how their shard keys differ."""
+    """Whether equal index values can be stored apart, because the collation equates distinct shard keys."""
     shard_key = set(table.sharding.shard_key)
     if index.scattered or not shard_key <= {part.column_id for part in index.columns}:
         return False
@@ -165,16 +165,16 @@ def _with_key_at(place: int, key: Callable[[Any], bytes], keyed: Callable[[Value
 
 
 class _Fixed(NamedTuple):
-    """The columns behind a key's prefix that have equal values in a span."""
+    """The columns after the key prefix that are constant within a span."""
 
     pick: Callable[[Values], Values]
     encode: keys.KeyEncoder
     following: int | None
-    """The place of the next column, if there is one."""
+    """The position of the next column, if there is one."""
 
 
 class IndexSpace:
-    """Keys of one index of one table."""
+    """Builds the keys and spans of one index."""
 
     def __init__(self, table: Table, index: Index) -> None:
         self.table = table
@@ -187,17 +187,17 @@ class IndexSpace:
         """The columns of an entry that ends with the primary key."""
         parts = (*(_TERM_PARTS if index.inverted else index.columns), *table.indexes[0].columns)
         self._keyed: Callable[[Values], Values] | None = None
-        """Replaces the texts among the first values of those columns by their sort keys, where any has an order."""
+        """Replaces strings by their sort keys in a prefix of those columns. Set if any column has an order."""
         if any(part.order for part in parts):
             self._keyed = keys_in(
                 [part.recorded_order for part in parts], [encoded_type(table, part) for part in parts]
             )
         own = () if index.inverted else index.columns
         self.regions = [region_keys(encoded_type(table, part), grouped=part.grouped) for part in own]
-        """For each of its own columns that has regions, their keys."""
+        """The region key encoder of each index column that has one."""
         self._grouped: RegionKeys | None = None
         self.placing = len(self.columns)
-        """The number of first columns that decide the bucket."""
+        """The number of leading columns that determine the bucket."""
         for place, (part, known) in enumerate(zip(own, self.regions, strict=True)):
             if part.grouped and known is not None:
                 self._grouped, self.placing = known, place + 1
@@ -205,7 +205,7 @@ class IndexSpace:
         ids = [] if index.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
-        """The shard key's columns, when they lead the keys."""
+        """The shard key's columns, if they prefix the keys."""
         self._shard_oids = shard_key_types(table, self.shard_key)
         self._rest = [place for place, attnum in enumerate(ids) if attnum not in self.shard_key]
         self._fixed: dict[tuple[int, bool], _Fixed] = {}
@@ -222,16 +222,16 @@ class IndexSpace:
 
     @cached_property
     def plural_key(self) -> Callable[[Values, Values], bytes]:
-        """(index values followed by the primary key's, shard key values) -> any other entry's key."""
+        """(index values followed by the primary key values, shard key values) -> the key of any other entry."""
         return self._entry_encoder(with_primary=True)
 
     def term_keys(self, number: int) -> TermKeys:
-        """The encoder of an inverted index's entries for its column with this number. It needs `primary_suffix`."""
+        """The entry encoder for column `number` of an inverted index. It is used with `primary_suffix`."""
         return TermKeys(self._prefixes((), None), number)
 
     @cached_property
     def primary_suffix(self) -> keys.KeyEncoder:
-        """The primary key's values -> the bytes with which a `plural_key` ends."""
+        """(primary key values) -> the suffix of a `plural_key`."""
         encode, keyed, own = keys.key_encoder(self._primary), self._keyed, len(self.columns)
         if keyed is None:
             return encode
@@ -242,7 +242,7 @@ class IndexSpace:
         own = self.index.columns
         if keyed is None or not (with_primary or any(part.order or part.grouped for part in own)):
             return encode
-        if len(own) == 1 and own[0].order and not with_primary:  # a read by one text is the commonest
+        if len(own) == 1 and own[0].order and not with_primary:  # lookup by one string is the common case
             key = value_key(own[0].recorded_order, encoded_type(self.table, own[0]))
             return lambda values, shard: encode((None if values[0] is None else key(values[0]),), shard)
         return lambda values, shard: encode(keyed(values), shard)
@@ -285,15 +285,15 @@ class IndexSpace:
         not_null: bool = False,
         finds_null: bool = False,
     ) -> list[Bounds]:
-        """The spans of entries whose first columns equal `equal` and whose next column is within the limits.
+        """The spans of entries whose leading columns equal `equal` and whose next column is within the limits.
 
-        `shard` are the shard key's values, if known. `not_null` leaves out NULLs of the next column. One span for each
-        bucket of a hash index unless `equal` has all its columns; each is in index order. A NULL in `equal` finds
-        nothing, unless it `finds_null`. The columns are those of `ordering_parts`.
+        The columns are those of `ordering_parts`. `shard` holds the shard key's values, if known. `not_null` excludes
+        NULLs in the next column. A NULL in `equal` matches nothing unless `finds_null` is set. A hash index yields one
+        span per bucket unless `equal` covers all its columns. Each span is in index order.
         """
         if None in equal and not finds_null:
             return []
-        if low is None and high is None and not not_null:  # joins, lists and foreign keys ask so for each value
+        if low is None and high is None and not not_null:  # hot path for joins, IN lists and foreign keys
             count = len(equal)
             encode = self._beginnings[count] if count in self._beginnings else self._beginning(count)
             if encode is not None:
@@ -308,7 +308,7 @@ class IndexSpace:
         return self._spans(equal, low, high, shard, not_null=not_null)
 
     def spans_in(self, equal: Values, stretches: Sequence[Stretch], shard: Values | None) -> list[Bounds]:
-        """The spans of entries whose first columns equal `equal` and whose next column is in one of the stretches."""
+        """The spans of entries whose leading columns equal `equal` and whose next column is within `stretches`."""
         if self._keyed is not None:
             equal = self._keyed(equal)
         head = self._suffix(equal, None, None, not_null=False)[0] + _VALUES_START
@@ -321,7 +321,7 @@ class IndexSpace:
         return spans
 
     def _beginning(self, count: int) -> keys.KeyEncoder | None:
-        """The encoder of what entries begin with whose first columns are equal; None unless those columns decide it."""
+        """The encoder of the key prefix for `count` leading columns, or None if they do not determine a prefix."""
         encode, own = None, len(self.columns)
         if self.kind == "range" and count <= own:
             encode = keys.key_encoder(self.columns[:count], range_prefix(self._number, self.index.number))
@@ -331,7 +331,7 @@ class IndexSpace:
         return encode
 
     def spans_of_key(self, values: Values, shard: Values | None) -> list[Bounds]:
-        """The spans of entries with these values in all columns. NULL finds NULL."""
+        """The spans of entries with these values in all columns. NULL matches NULL."""
         return self._spans(values, None, None, shard, not_null=False)
 
     def _spans(
@@ -348,7 +348,7 @@ class IndexSpace:
         ]
 
     def _limits(self, equal: Values, low: Limit | None, high: Limit | None) -> list[tuple[Limit | None, Limit | None]]:
-        """The limits, those of shapes once for each class of widths."""
+        """The (low, high) pairs to scan. A shape column needs one pair per width class."""
         following = next((place for place in self._places(equal, limited=False) if place >= len(equal)), None)
         if following is None or (low is None and high is None) or not keys.is_shape(self.columns[following][0]):
             return [(low, high)]
@@ -365,13 +365,13 @@ class IndexSpace:
         return found
 
     def _places(self, equal: Values, *, limited: bool) -> Sequence[int]:
-        """The columns behind a key's prefix. Those of the primary key count only where a limit is about them."""
+        """The positions of the columns after the key prefix. Primary key columns count only if a limit is on them."""
         own = len(self.columns)
         count = len(self._all) if limited and len(equal) >= own else own
         return range(count) if self.kind != "colocated" else [*self._rest, *range(own, count)]
 
     def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Bounds]:
-        """The spans of entries whose first columns equal `equal` and whose next column, a bytea, has a prefix."""
+        """The spans of entries whose leading columns equal `equal` and whose next column, a bytea, has a prefix."""
         escaped = beginning.replace(b"\x00", b"\x00\xff")
         start = keys.key_encoder(self.columns[: len(equal)])(equal) + _VALUES_START + escaped
         return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(equal, None)]
@@ -397,7 +397,7 @@ class IndexSpace:
     def _suffix(
         self, equal: Values, low: Limit | None, high: Limit | None, *, not_null: bool
     ) -> tuple[bytes, bytes | None]:
-        """Start and end after the prefix; the end None is the prefix's own end."""
+        """The start and end of a span, relative to the key prefix. An end of None means the end of the prefix."""
         limited = low is not None or high is not None
         pick, encode, following = self._fixed.get((len(equal), limited)) or self._fix(equal, limited=limited)
         base = encode(pick(equal))
@@ -428,17 +428,17 @@ class IndexSpace:
         if self._keyed is None:
             return encode(values)
         if isinstance(limit.value, Beginning):
-            return encode(limit.value)[:-2]  # without the end of the bytea
+            return encode(limit.value)[:-2]  # strip the bytea's terminator
         return encode(self._keyed([*[None] * place, *values])[place:])
 
     def whole(self) -> list[Bounds]:
-        """Every entry of the index. Of a colocated one: everything with a shard key, to be sorted out by `owns`."""
+        """The spans of the whole index. If colocated, they cover all colocated data, so filter with `owner`."""
         if self.kind == "colocated":
             return [(b"g", b"h")]
         return self.spans()
 
     def storage(self) -> list[Bounds]:
-        """The keys of all the table's indexes that lie beside this one. It must not be colocated."""
+        """The spans of all the table's indexes that share this one's key layout. It must not be colocated."""
         prefixes = [keys.without_index(prefix) for prefix in self._prefixes((), None)]
         return [(prefix, prefix_end(prefix)) for prefix in prefixes]
 
@@ -449,7 +449,7 @@ class IndexSpace:
     # ---- values in keys --------------------------------------------------------------------------
 
     def told(self) -> list[tuple[int, int]]:
-        """The first columns of its keys that can be read back, as (attnum or -1, form in `key_columns`)."""
+        """The leading columns that can be decoded from a key, as (attnum or -1, form in `key_columns`)."""
         if self.kind == "colocated" or self.index.inverted:
             return []
         parts = self.index.columns
@@ -458,50 +458,50 @@ class IndexSpace:
         return [(p.column_id or -1, SORT_KEY if p.order else form) for p, form in zip(parts, forms, strict=False)]
 
     def columns_at(self) -> int:
-        """The offset in a key at which those columns begin."""
+        """The offset of the decodable columns within a key."""
         return len(hash_prefix(0, 0, 0) if self.kind == "hash" else range_prefix(0, 0))
 
     def tells(self, attnums: Iterable[int]) -> bool:
-        """Whether an entry has the values of these columns, in its own key or in its row's. 0 is the row's key."""
+        """Whether these columns can be decoded from an entry's key or its row's key. Attnum 0 is the row's key."""
         if self._told is None:
             told = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
             self._told = frozenset((0, *(attnum for attnum, _ in told if attnum > 0)))
         return self._told.issuperset(attnums)
 
-    # ---- sorting out -----------------------------------------------------------------------------
+    # ---- filtering colocated keys ----------------------------------------------------------------
 
     def place(self) -> tuple[int, int, Sequence[int]] | None:
-        """The arguments with which `owner_function` finds this index's keys in a `whole` span; None if all are its."""
+        """The arguments of `owner_function` for this index, or None if its `whole` spans contain no other keys."""
         if self.kind != "colocated":
             return None
         return self._number, self.index.number, [column_of(self.table, one).type_oid for one in self.shard_key]
 
     def infix(self) -> bytes:
-        """Bytes that all its keys contain, and few others of a `whole` span."""
+        """A byte string that all keys of this index contain, and that few other keys in a `whole` span do."""
         return _pack_place(self._number, self.index.number) if self.kind == "colocated" else b""
 
     def owner(self) -> Callable[[bytes], bool] | None:
-        """Whether a key of a `whole` span is this index's; None when all are."""
+        """A predicate that selects this index's keys in a `whole` span, or None if no filtering is needed."""
         place = self.place()
         return None if place is None else owner_function(*place)
 
     def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
-        """The function by which a scan of a `whole` span seeks past other keys; None when all are this index's."""
+        """The function with which a scan of a `whole` span seeks past other keys, or None if there are none."""
         place = self.place()
         return None if place is None else onward_function(*place)
 
     def owner_filter(self) -> bytes:
-        """The remote filter that lets only this index's keys pass (`remote_filter.terms`); empty when all are its."""
+        """The remote filter that selects this index's keys (`remote_filter.terms`). Empty if none is needed."""
         place = self.place()
         return b"" if place is None else msgpack.encode(((), (), b"", (), (), b"", (), place))
 
 
 def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes, bool], bytes | None]:
-    """None for a colocated key of that index. For any other key, a bound behind it before which the index has none.
+    """Build a function that returns None for a colocated key of the index, and a seek target for any other key.
 
-    For a scan in `reverse`, the index has none from the bound up to that key.
-    The key may be of a table whose shard key has other types. All keys that begin with the same bytes are still read
-    alike, so those of the index among them have its place at the same offset.
+    The index has no keys between the given key and the target, which is a later key, or an earlier one if `reverse`.
+    The given key may belong to a table with other shard key types. Keys with a common prefix are still parsed
+    identically, so those of the index have their table and index numbers at the same offset.
     """
     place = _pack_place(number, index)
     steps = [shard_key_skipper(oid) for oid in shard_oids]
@@ -523,7 +523,7 @@ def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Calla
 
 
 def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bool]:
-    """Whether a colocated key is of that index (its number) of that table (its number in keys)."""
+    """Build a predicate that tests whether a colocated key has the given table number and index number."""
     place = _pack_place(number, index)
     steps = [shard_key_skipper(oid) for oid in shard_oids]
 
@@ -540,7 +540,7 @@ def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callab
 
 @lru_cache(maxsize=1024)
 def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
-    """A function from (key, offset of a shard key column) to the offset behind it, -1 when it is none of that type."""
+    """Build a function (key, offset of a shard key column) -> offset after it, or -1 if the type does not match."""
     kind = kind_of(oid)
     width = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}.get(kind)
     if width is None and kind in ("text", "bpchar", "bytea", "citext", "hstore", "tsvector"):
@@ -550,7 +550,7 @@ def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
     if kind == "jsonb":
         raise unsupported("reading a whole table by a shard key of type jsonb")
     if kind == "numeric":
-        # An integral numeric has the form of an integer and others have their own: the end is not in the key.
+        # Integral numerics are encoded as integers and others differently, so the key does not show the length.
         raise unsupported("reading a whole table by a shard key of type numeric")
     if not kind:
         raise unsupported("reading a whole table by a shard key that is an array or a range")
@@ -558,7 +558,7 @@ def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
 
 
 def _skip_unsigned(key: bytes, at: int) -> int:
-    """A number that does not fit a signed integer has eight more bytes, behind eight bytes of 255."""
+    """Skip an xid8. A value beyond the signed range is stored as eight 0xff bytes followed by eight more bytes."""
     if key[at : at + 1] != b"\x02":
         return at + 1
     return at + (17 if key.startswith(b"\xff" * 8, at + 1) else 9)
@@ -578,7 +578,7 @@ def _skip_escaped(key: bytes, at: int) -> int:
 
 
 def table_finder(tables: Iterable[Table]) -> Callable[[bytes], int | None]:
-    """A function from a row's key to the oid of its table."""
+    """Build a function that maps a row's key to the oid of its table."""
     spans: list[tuple[bytes, bytes, Callable[[bytes], bool] | None, int]] = []
     for table in tables:
         yield_point()

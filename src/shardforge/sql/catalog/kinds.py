@@ -1,4 +1,4 @@
-"""The kinds of objects in a catalog, and the change of one object."""
+"""Defines the kinds of catalog objects, and the record of a change to one object."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ KIND_OF: Final[dict[type, str]] = {
 
 
 class Change(NamedTuple):
-    """One object's new descriptor, or None when it is gone. `kind` as in KIND_OF."""
+    """An object's new descriptor, or None if it was dropped. `kind` is a value of KIND_OF."""
 
     kind: str
     database_id: int

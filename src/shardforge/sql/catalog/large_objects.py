@@ -1,10 +1,11 @@
-"""Large objects: the tables in which a database keeps them, and who may do what with one.
+"""Defines the tables that store a database's large objects, and the privilege checks on them.
 
     pg_toast.pg_largeobject_metadata   oid, owner, access list
     pg_toast.pg_largeobject            loid, pageno, data: pages of 2048 bytes, the last one shorter
 
-They are tables like any other, made with the database's first large object. So backups, copies of databases and shards
-need not know of large objects. What the catalog tables of these names show is made from them.
+These are ordinary tables, created with the database's first large object. Backups, database copies and shards therefore
+need no special handling for large objects. The system catalogs of the same names are derived from them.
+
 Source: PostgreSQL 15, src/include/catalog/pg_largeobject.h, src/include/storage/large_object.h.
 """
 
@@ -29,7 +30,7 @@ METADATA: Final = "pg_largeobject_metadata"
 PAGES: Final = "pg_largeobject"
 OIDS_NEEDED: Final = 4
 ALL_RIGHTS: Final = "rw"
-"""SELECT and UPDATE, which the owner has at first."""
+"""SELECT and UPDATE, the owner's default privileges."""
 
 _encoder = msgspec.msgpack.Encoder()
 _grants = msgspec.msgpack.Decoder(tuple[Grant, ...])
@@ -67,7 +68,7 @@ class LargeObject(NamedTuple):
         return (Grant(self.owner, ALL_RIGHTS, self.owner),) if self.acl is None else self.acl
 
     def require(self, access: Access | None, right: str) -> None:
-        """Raises: 42501 unless the user has a right, 'r' or 'w', on it."""
+        """Raises: 42501 unless the user has the privilege `right` ('r' or 'w') on the object."""
         if access is None:
             return
         given = (grant for grant in self.grants if not grant.grantee or grant.grantee in access.roles)
@@ -75,13 +76,13 @@ class LargeObject(NamedTuple):
             raise QueryError(f"permission denied for large object {self.oid}", "42501")
 
     def require_owner(self, access: Access | None) -> None:
-        """Raises: 42501 unless it is the user's."""
+        """Raises: 42501 unless the user owns the object."""
         if access is not None and self.owner not in access.roles:
             raise QueryError(f"must be owner of large object {self.oid}", "42501")
 
 
 def missing(oid: int) -> QueryError:
-    """The error for a large object that there is not."""
+    """The error for a large object that does not exist."""
     return QueryError(f"large object {oid} does not exist", "42704")
 
 
@@ -94,7 +95,7 @@ def tables_of(catalog: CatalogSnapshot) -> LargeObjectTables | None:
 
 
 def new_tables(numbers: Iterable[int]) -> LargeObjectTables:
-    """The two tables of a database that has had none, with `OIDS_NEEDED` new oids."""
+    """Build the two tables for a database's first large object, from `OIDS_NEEDED` new oids."""
     metadata, of_metadata, pages, of_pages = map(TableId, numbers)
     return LargeObjectTables(
         _table(

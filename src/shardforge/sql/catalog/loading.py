@@ -1,4 +1,4 @@
-"""Snapshots of the catalog, made from all its stored descriptors."""
+"""Builds catalog snapshots from the complete set of stored descriptors."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def snapshots_of(
     descriptors: Iterable[tuple[str, int, Descriptor]],
     virtual: VirtualTables,
 ) -> dict[int, CatalogSnapshot]:
-    """The snapshot of each database, from all descriptors with their kinds and databases."""
+    """Build the snapshot of each database from all (kind, database id, descriptor) triples."""
     databases: dict[int, Database] = {}
     roles: dict[int, Role] = {}
     schemas: dict[int, dict[int, Schema]] = {}
@@ -66,7 +66,7 @@ def snapshots_of(
 
 
 def relations_changed(before: Mapping[int, CatalogSnapshot], after: Mapping[int, CatalogSnapshot]) -> list[Change]:
-    """The changes of relations that lead from the snapshots of all databases to others."""
+    """The relation changes between two sets of snapshots of all databases."""
     old, new = (
         {(database, found.id): found for database, snapshot in snapshots.items() for found in snapshot.relations()}
         for snapshots in (before, after)

@@ -1,7 +1,8 @@
-"""A catalog of which definitions are lost: what is left, made whole enough to be read, and what is missing by name.
+"""Builds a readable catalog when some descriptors are lost, and lists the lost objects by name.
 
-A lone node comes to this when its catalog's files and their copy are damaged in the same place
-(`shard.repair.salvage`). What names of databases and schemas are left is told by the rows that keep names unique.
+This is needed on a single node when the catalog's files and their copy are corrupt at the same location
+(`shard.repair.salvage`). The names of lost databases and schemas are recovered from the rows that keep names unique.
+
 PURE.
 """
 
@@ -30,21 +31,21 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.usertypes import base_of
 
 type Described = tuple[str, int, Descriptor]
-"""An object's kind, its database's id, and what it is."""
+"""An object's kind, database id and descriptor."""
 
 _WORDS: Final = {"relation": "table or view", "routine": "function"}
 
 
 class Readable(NamedTuple):
-    """The readable part of a damaged catalog."""
+    """The readable part of a corrupt catalog."""
 
     descriptors: list[Described]
     lost: Mapping[int, Sequence[str]]
-    """Descriptions of the lost objects, by their database; 0 stands for the cluster."""
+    """Descriptions of the lost objects, by database id. Cluster-wide objects are under 0."""
 
 
 def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) -> Readable:
-    """Make a catalog of the descriptors that are left. `names`: which object has which name, as far as that is left."""
+    """Build a catalog from the surviving descriptors. `names` holds the surviving (name, oid) rows."""
     holders: dict[tuple[str, int, int], list[str]] = {}
     for name, oid in names:  # a table's indexes have names too
         holders.setdefault((name.kind, name.database, oid), []).append(name.name)
@@ -63,7 +64,7 @@ def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) ->
 
 
 def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described], list[tuple[int, str]]]:
-    """The descriptors without relations that have a column of a type that is lost; which these are."""
+    """Remove the relations that have a column of a lost type. Returns the other descriptors, and those relations."""
     types = {described.id for _, _, described in found if isinstance(described, UserType)}
     types |= {domain.id for domain in INFORMATION_DOMAINS}
     kept: list[Described] = []
@@ -81,7 +82,7 @@ def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described],
 
 
 def _without_lost_domains(table: Table, types: set[int]) -> Table:
-    """A column of a domain that is lost has the type below it."""
+    """Give each column of a lost domain the domain's base type."""
     columns = tuple(
         replace(column, domain=0) if column.domain in DOMAIN_OIDS and column.domain & ~1 not in types else column
         for column in table.columns
@@ -94,7 +95,7 @@ def _databases(
     known: set[tuple[str, int, int]],
     names: Mapping[tuple[str, int, int], Sequence[str]],
 ) -> Iterable[Described]:
-    """The databases that something is in, and that are lost themselves."""
+    """Placeholders for lost databases that readable objects belong to."""
     for oid in sorted({database for _, database, _ in descriptors if database}):
         if ("database", 0, oid) not in known:
             name = names.get(("database", 0, oid))
@@ -107,7 +108,7 @@ def _schemas(
     known: set[tuple[str, int, int]],
     names: Mapping[tuple[str, int, int], Sequence[str]],
 ) -> Iterable[Described]:
-    """Stand-ins for lost schemas that readable objects belong to."""
+    """Placeholders for lost schemas that readable objects belong to."""
     needed = {(database, getattr(described, "schema_id", 0)) for _, database, described in descriptors if database}
     for database, oid in sorted(needed):
         if oid and oid not in SYSTEM_SCHEMAS.values() and ("schema", database, oid) not in known:

@@ -1,4 +1,4 @@
-"""The values that old rows have in columns that were added later."""
+"""Supplies the values of added columns for rows that were written before the columns existed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.sql.types.registry import input_function
 
 
 def missing_values(table: Table) -> dict[int, Any]:
-    """The non-NULL values that rows older than a column have in it, by column id."""
+    """The non-NULL value of each added column in older rows, by column id."""
     return {
         column.id: input_function(column.type_oid, STORED_TEXT)(column.missing)
         for column in table.columns

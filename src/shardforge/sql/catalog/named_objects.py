@@ -1,8 +1,8 @@
-"""Objects with a schema, a name and little else: text search, collations, statistics, operator classes and families.
+"""Defines the descriptors of simple named objects, and the immutable set that holds them.
 
-Publications and subscriptions are kept with them, under the schema 0.
-
-PostgreSQL's own have such descriptors too, but they are not stored (`object_names`).
+These are text search objects, collations, extended statistics, and operator classes and families. Publications and
+subscriptions are in the same set, under schema 0. PostgreSQL's built-in objects of these kinds also have descriptors,
+but those are not stored (see `object_names`).
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from shardforge.versions import ClusterVersion, Declared
 
 
 class SearchMapping(msgspec.Struct, frozen=True):
-    """The dictionaries that tokens of one kind go to, one after the other."""
+    """The dictionaries that are consulted, in order, for one token type."""
 
     token: int
-    """A number of `textsearch_names.TOKENS`."""
+    """A token type from `textsearch_names.TOKENS`."""
     dictionaries: tuple[int, ...]
 
 
@@ -46,7 +46,7 @@ class SearchDictionary(msgspec.Struct, frozen=True):
     template: str
     options: tuple[tuple[str, str], ...] = ()
     files: tuple[tuple[str, str], ...] = ()
-    """(name, contents) of the files that the options name, but for those that PostgreSQL brings."""
+    """(name, contents) of the files that the options reference, except those that ship with PostgreSQL."""
     owner: int = 10
     version: int = 1
     comment: str | None = None
@@ -59,7 +59,7 @@ class Collation(msgspec.Struct, frozen=True):
     name: str
     schema_id: int
     provider: str
-    """'i' ICU, 'c' the C library, 'b' builtin, 'd' that of the database."""
+    """'i' ICU, 'c' libc, 'b' builtin, 'd' the database's default."""
     locale: str | None = None
     """The ICU locale, or LC_COLLATE."""
     ctype: str | None = None
@@ -67,14 +67,14 @@ class Collation(msgspec.Struct, frozen=True):
     deterministic: bool = True
     encoding: int = -1
     library: str | None = None
-    """The version of ICU's rules when it was made."""
+    """The version of ICU's rules when the collation was created."""
     owner: int = 10
     version: int = 1
     comment: str | None = None
     order: str = ""
-    """The order of a locale of the C library. Collations of older releases lack it, and keep ICU's."""
+    """The sort order of a libc locale. Collations from older releases lack it, and keep using ICU's order."""
     ascii_letters: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
-    """Whether only ASCII has letters. Collations of older releases keep Unicode's, on which stored results rely."""
+    """Whether only ASCII characters are letters. Older collations keep Unicode's, because stored results rely on it."""
 
 
 class ExtendedStatistics(msgspec.Struct, frozen=True):
@@ -109,11 +109,11 @@ class FamilyMember(msgspec.Struct, frozen=True):
     sort_family: int = 0
     """The family of FOR ORDER BY."""
     of_class: int = 0
-    """The class that cannot be without it."""
+    """The operator class that requires this member."""
 
     @property
     def slot(self) -> tuple[str, int, int, int]:
-        """What no two members of a family have in common."""
+        """The key that is unique among the members of a family."""
         return self.kind, self.number, self.left, self.right
 
 
@@ -131,7 +131,7 @@ class OperatorFamily(msgspec.Struct, frozen=True):
 
 
 class OperatorClass(msgspec.Struct, frozen=True):
-    """An operator class: the members of a family that are for one type."""
+    """An operator class: the members of a family that apply to one type."""
 
     id: int
     name: str
@@ -159,7 +159,7 @@ def _name_key(found: NamedObject) -> tuple[type, int, str, str]:
 
 
 class NamedObjects:
-    """An immutable set of them."""
+    """An immutable set of named objects, indexed by oid, name, kind, schema and table."""
 
     __slots__ = ("_by_id", "_groups", "_named")
 
@@ -173,17 +173,17 @@ class NamedObjects:
         return iter(self._by_id.values())
 
     def get(self, oid: int) -> NamedObject | None:
-        """The object with an oid."""
+        """Look up an object by oid."""
         return self._by_id.get(oid)
 
     def named[Kind: NamedObject](self, kind: type[Kind], schema_id: int, name: str, method: str = "") -> Kind | None:
-        """The object of that kind and name in one schema."""
+        """Look up an object by kind, schema and name."""
         key: tuple[type, int, str, str] = (kind, schema_id, name, method)
         found = self._named.get(key)
         return found if isinstance(found, kind) else None
 
     def changed(self, changes: Iterable[tuple[int, NamedObject | None]]) -> NamedObjects:
-        """The set with objects put in, or taken out."""
+        """Return a copy with the changes applied. A value of None removes the object."""
         made = NamedObjects()
         made._by_id, made._named, made._groups = self._by_id.copy(), self._named.copy(), self._groups.copy()
         made._apply(changes)
@@ -200,19 +200,19 @@ class NamedObjects:
             move_member(self._groups, oid, _groups_of(old), _groups_of(new))
 
     def of_kind[Kind: NamedObject](self, kind: type[Kind]) -> list[Kind]:
-        """The objects of one kind, the oldest first."""
+        """The objects of one kind, oldest first."""
         return self._group(kind)
 
     def of_schema(self, schema_id: int) -> list[NamedObject]:
-        """The objects of one schema, the oldest first."""
+        """The objects of one schema, oldest first."""
         return self._group(("schema", schema_id))
 
     def of_table(self, table_id: int) -> list[ExtendedStatistics]:
-        """The extended statistics of one table, the oldest first."""
+        """The extended statistics of one table, oldest first."""
         return self._group(("table", table_id))
 
     def over_expressions(self) -> list[ExtendedStatistics]:
-        """The extended statistics that have expressions, the oldest first."""
+        """The extended statistics that have expressions, oldest first."""
         return self._group("expressions")
 
     def _group(self, key: object) -> list[Any]:

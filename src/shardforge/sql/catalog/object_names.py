@@ -1,6 +1,7 @@
-"""Finding collations, objects of text search, and extended statistics, by name, also PostgreSQL's own; naming them.
+"""Resolves and prints the names of collations, text search objects and other named objects, including built-in ones.
 
-Stored text names such an object by its oid, as a constant of a reg type, so that it may be renamed.
+Stored text references such an object by oid, as a constant of a reg type, so that the object can be renamed.
+
 Source: PostgreSQL 15, src/backend/catalog/namespace.c.
 """
 
@@ -84,7 +85,7 @@ def _system() -> NamedObjects:
 
 
 def _of_extensions(catalog: CatalogSnapshot) -> NamedObjects:
-    """The named objects that the database's extensions bring."""
+    """The named objects that the database's extensions provide."""
     owner = catalog.extensions.owner_of(UNACCENT)
     if owner is None:
         return NamedObjects()
@@ -102,7 +103,7 @@ def objects[Kind: NamedObject](catalog: CatalogSnapshot, kind: type[Kind]) -> It
 
 
 def object_by_id(catalog: CatalogSnapshot, oid: int) -> NamedObject | None:
-    """The object with an oid."""
+    """Look up an object by oid."""
     return next((found for some in _sets(catalog) if (found := some.get(oid)) is not None), None)
 
 
@@ -114,7 +115,7 @@ def find_object[Kind: NamedObject](
     search_path: Sequence[str],
     method: str = "",
 ) -> Kind | None:
-    """The object that a name means. Raises: 3F000 for a schema that is not there."""
+    """Resolve a name, or return None. Raises: 3F000 if the schema does not exist."""
     if kind in (Publication, Subscription):
         return catalog.objects.named(kind, 0, name)
     if schema is not None:
@@ -123,15 +124,15 @@ def find_object[Kind: NamedObject](
         path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         places = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
     found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name, method))]
-    return min(found, key=lambda one: one.id in NEWER, default=None)  # a user's collation had such a name first
+    return min(found, key=lambda one: one.id in NEWER, default=None)  # user collations shadow newer ones
 
 
 def object_named[Kind: NamedObject](
     catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str], search_path: Sequence[str]
 ) -> Kind:
-    """The object that a dotted name means. Raises: 42704, 3F000, 0A000.
+    """Resolve a dotted name. Raises: 42704, 3F000, 0A000.
 
-    The access method of an operator class or family stands before its name, as the parser gives it.
+    For an operator class or family, `names` starts with the access method, as in the parser's output.
     """
     method = ""
     if kind in (OperatorClass, OperatorFamily):
@@ -148,21 +149,21 @@ def object_named[Kind: NamedObject](
 
 
 def require_method(catalog: CatalogSnapshot, method: str) -> None:
-    """Raises: 42704 unless the database has that access method for indexes."""
+    """Raises: 42704 unless the index access method exists in the database."""
     source = OF_EXTENSIONS.get(method)
     if method not in ACCESS_METHODS or (source is not None and catalog.extensions.named(source) is None):
         raise QueryError(f'access method "{method}" does not exist', "42704")
 
 
 def for_method(method: str) -> str:
-    """What messages add to the quoted name of an object that belongs to an access method."""
+    """The suffix that messages add to the quoted name of an object that belongs to an access method."""
     return method and f' for access method "{method}"'
 
 
 def own_class(
     catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]
 ) -> OperatorClass | None:
-    """The operator class that a dotted name means, if a user has made it."""
+    """Resolve a dotted name to a user-defined operator class, or return None."""
     if not names or not catalog.objects.of_kind(OperatorClass):
         return None
     found = find_object(catalog, OperatorClass, names[-2] if len(names) > 1 else None, names[-1], search_path, method)
@@ -170,14 +171,14 @@ def own_class(
 
 
 def refuse_own_class(catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]) -> None:
-    """Raises: 0A000 for a user's class. Stored keys are compared by their bytes, so no function can order them."""
+    """Raises: 0A000 for a user-defined class. Stored keys are compared bytewise, so no function can order them."""
     if (found := own_class(catalog, method, names, search_path)) is not None:
-        hint = "An operator class of your own serves only in PARTITION BY HASH."
+        hint = "User-defined operator classes can be used only in PARTITION BY HASH."
         raise unsupported(f'this use of operator class "{found.name}"', hint=hint)
 
 
 def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], search_path: Sequence[str]) -> str:
-    """The reference that a column stores for a collation. Stored text needs no catalog for it. Raises: 42704."""
+    """Resolve a collation name to the form that a column stores. Stored text needs no catalog. Raises: 42704."""
     if names[:-1] == ["pg_catalog"] and own_oid(names[-1]):
         return names[-1]
     if catalog is None or (exists(names[-1]) and names[:-1] == ["pg_catalog"]):
@@ -190,25 +191,25 @@ def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], searc
 
 
 def collation_name(catalog: CatalogSnapshot, kept: str, search_path: Sequence[str]) -> str:
-    """The name of what a column keeps of a collation, as SQL."""
+    """The SQL name of a collation, given the form that a column stores."""
     found = object_by_id(catalog, collation_oid(kept, 0))
     return quote_identifier(kept) if found is None else object_name(catalog, found, search_path)
 
 
 def collation_label(catalog: CatalogSnapshot, kept: str) -> str:
-    """The bare name, for messages."""
+    """The unqualified name of a stored collation, for messages."""
     found = catalog.objects.get(own_oid(kept))
     return kept if found is None else found.name
 
 
 def is_visible(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> bool:
-    """Whether the bare name of an object means it."""
+    """Whether the object's unqualified name resolves to it."""
     known = find_object(catalog, type(found), None, found.name, search_path, method_of(found))
     return known is not None and known.id == found.id
 
 
 def object_name(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> str:
-    """An object's name as SQL, with its schema when the bare name would not mean it."""
+    """An object's SQL name, schema-qualified if the unqualified name would not resolve to it."""
     schema = catalog.schema_by_id(found.schema_id)
     if schema is None or is_visible(catalog, found, search_path):
         return quote_identifier(found.name)
@@ -216,24 +217,24 @@ def object_name(catalog: CatalogSnapshot, found: NamedObject, search_path: Seque
 
 
 def described(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> str:
-    """An object as messages name it: `collation loose`."""
+    """Describe an object for messages, such as `collation loose`."""
     method = method_of(found) and f" for access method {method_of(found)}"
     return f"{KIND_OF[type(found)]} {object_name(catalog, found, search_path)}{method}"
 
 
 def dictionaries_of(configuration: SearchConfiguration) -> set[int]:
-    """The oids of the dictionaries of a configuration, but for those of PostgreSQL itself."""
+    """The oids of a configuration's dictionaries, except the built-in ones."""
     used = {oid for mapping in configuration.mappings for oid in mapping.dictionaries}
     return used.difference(DICTIONARIES.values())
 
 
 def objects_named(text: str) -> set[int]:
-    """The oids of the objects that stored text names; PostgreSQL's own it names by their names."""
+    """The oids of the objects that stored text references. Built-in objects are referenced by name instead."""
     return {int(match[1]) for pattern in (_CONSTANT, _COLLATION) for match in pattern.finditer(text)}
 
 
 def visible_objects(text: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
-    """Stored text with the names of such objects instead of their oids."""
+    """Replace the oids of named objects in stored text by their names."""
 
     def named(match: re.Match[str]) -> str:
         found = object_by_id(catalog, int(match[1]))

@@ -16,9 +16,9 @@ from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 
 FORMER_TRIGRAMS: Final = "trigrams of 0.6.0"
-"""Stands for a class of pg_trgm in an index with older keys."""
+"""The class name used for a pg_trgm class in an index with older keys."""
 SORTED: Final = "sorted"
-"""It stands for the class of a column of an inverted index that has `sorted_terms`."""
+"""The class name used for an inverted index column that has `sorted_terms`."""
 ACCESS_METHODS: Final = {
     "btree": 403,
     "hash": 405,
@@ -32,14 +32,14 @@ ACCESS_METHODS: Final = {
 }
 METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()}
 OF_EXTENSIONS: Final = {"ivfflat": "vector", "hnsw": "vector", "bloom": "bloom"}
-"""Access methods that a database has with an extension."""
+"""Access methods that extensions provide, with the name of the extension."""
 ANYARRAY, ANYENUM, ANYRANGE, ANYMULTIRANGE, RECORD = 2277, 3500, 3831, 4537, 2249
 _STORED_ALIKE: Final = {1043: 25, 650: 869}
-"""varchar has text's classes, cidr has inet's."""
+"""varchar uses the classes of text, and cidr those of inet."""
 
 
 def refuse_index_method(name: str) -> None:
-    """Raises: 55000 for an access method of indexes, where one of tables is wanted."""
+    """Raises: 55000 if an index access method is named where a table access method is required."""
     if name in ACCESS_METHODS:
         raise QueryError(f'access method "{name}" is not of type TABLE', "55000")
 
@@ -50,7 +50,7 @@ def _classes(method: str) -> tuple[OpclassRow, ...]:
 
 
 def _accepted(type_oid: int) -> tuple[int, ...]:
-    """The input types of classes that a type may use, its own first."""
+    """The input types of the operator classes that accept a type, starting with the type itself."""
     known = find_type(type_oid)
     general = 0
     if known is not None and known.element and known.length == -1:
@@ -65,12 +65,12 @@ def _accepted(type_oid: int) -> tuple[int, ...]:
 
 
 def accepts(wanted: int, type_oid: int) -> bool:
-    """Whether a class or function for the type `wanted` takes the values of a type as they are."""
+    """Whether a class or function for the type `wanted` accepts values of `type_oid` without conversion."""
     return wanted in _accepted(type_oid)
 
 
 def default_class(method: str, type_oid: int, sources: frozenset[str] = EVERY) -> OpclassRow | None:
-    """The class of an index column that names none; `sources`: the extensions that there are."""
+    """The default class for an index column of a type. `sources` lists the available extensions."""
     for accepted in _accepted(type_oid):
         for row in _classes(method):
             if row.opcdefault and row.opcintype == accepted and row.extension in sources:
@@ -79,7 +79,7 @@ def default_class(method: str, type_oid: int, sources: frozenset[str] = EVERY) -
 
 
 def class_named(method: str, name: str, type_oid: int, sources: frozenset[str] = EVERY) -> OpclassRow:
-    """The class of that name. Raises: 42704, or 42804 when it is for other types."""
+    """Look up a class by name. Raises: 42704, or 42804 if it does not accept the type."""
     named = [row for row in _classes(method) if row.opcname == name and row.extension in sources]
     if not named:
         raise QueryError(f'operator class "{name}" does not exist for access method "{method}"', "42704")
@@ -90,14 +90,14 @@ def class_named(method: str, name: str, type_oid: int, sources: frozenset[str] =
 
 
 def type_taken(method: str, name: str, type_oid: int, sources: frozenset[str]) -> int:
-    """The type as which the class of that name, or else a default one, takes a type's values: citext as text."""
+    """The type as which the named class, or else a default class, accepts a type's values (citext as text)."""
     rows = [row for row in _classes(method) if (row.opcname == name if name else row.opcdefault)]
     inputs = {row.opcintype for row in rows if row.extension in sources}
     if not inputs.isdisjoint(_accepted(type_oid)):
         return type_oid
     casts = (pgdata.casts().get((type_oid, wanted)) for wanted in inputs)
     free = [cast.casttarget for cast in casts if cast and (cast.castcontext, cast.castmethod) == ("i", "b")]
-    return min(free, default=type_oid)  # text is the preferred type, and has the least oid
+    return min(free, default=type_oid)  # text is the preferred type, and has the lowest oid
 
 
 def class_of(method: str, part: IndexColumn) -> OpclassRow | None:
@@ -117,7 +117,7 @@ def compares_as(name: str, method: str, part: IndexColumn) -> bool:
 
 
 def term_classes(index: Index) -> list[tuple[str, int]]:
-    """(name of the class, type) of each column of an inverted index."""
+    """The (class name, type) of each column of an inverted index."""
     found = []
     for part in index.columns:
         known = class_of(index.method, part)

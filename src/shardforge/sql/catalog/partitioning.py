@@ -1,8 +1,8 @@
-"""Partitioned tables: how a table is cut, which rows each partition holds, and where a row belongs.
+"""Defines partition keys and bounds, and routes rows to partitions.
 
-A partitioned table has no rows of its own. Bounds are kept as the key bytes of their values, whose order is that of
-SQL, so that finding a row's partition compares bytes. A row that no partition holds goes to the default one, if there
-is any.
+A partitioned table stores no rows itself. Bounds are stored in the key encoding, which sorts in SQL order, so finding a
+row's partition only compares bytes. A row that matches no bound goes to the default partition, if there is one.
+
 Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_partition_for_tuple in execPartition.c).
 """
 
@@ -30,7 +30,7 @@ LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
 """The encoding of NULL in a key column (`keys.key_encoder`)."""
 ABOVE_ALL: Final = b"\xff"
-"""The byte that stands for MAXVALUE. MINVALUE adds nothing: no key is the beginning of another."""
+"""The encoding of MAXVALUE. MINVALUE is encoded as no bytes, which works because no key is a prefix of another."""
 
 
 class PartitionColumn(msgspec.Struct, frozen=True):
@@ -44,34 +44,36 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     order: str = ""
-    """The order of texts in the bounds of ranges, with its version; "" for byte order. Lists and hashes have only a
-    nondeterministic one, because others do not change which texts are equal."""
+    """The versioned sort order of strings in range bounds, or "" for byte order.
+
+    List and hash partitioning record only a nondeterministic order, because the others do not affect equality.
+    """
     digest: str = ""
-    """The digest of the library ICU that has made the keys of the bounds. Releases up to 0.4.0 store none."""
+    """The digest of the ICU library that produced the keys of the bounds. Releases up to 0.4.0 stored none."""
     own_class: int = 0
-    """A hash operator class that a user has made."""
+    """The oid of a user-defined hash operator class, or 0."""
     hash_function: int = 0
-    """The function of that class by which rows are placed."""
+    """The hash function of that class, which assigns rows to partitions."""
     key_revision: KeyRevision = 0
 
     @property
     def has_older_keys(self) -> bool:
-        """Whether a later revision encodes its values in bounds otherwise."""
+        """Whether a later revision encodes this column's values in bounds differently."""
         return may_hold_citext(self.type_oid) and self.key_revision < KEYS_CHANGED
 
     @property
     def pruning_column(self) -> int:
-        """The column whose value alone tells a plan this part of the key; 0 if something has to be evaluated."""
+        """The column from which the planner can prune on this key part, or 0 if the part must be computed."""
         return 0 if self.own_class else self.column_id
 
     @property
     def recorded_order(self) -> str:
-        """The name under which the keys of `order` are made."""
+        """The name of `order`, including the library digest."""
         return self.order and with_digest(self.order, self.digest)
 
     @property
     def recorded_sort_keys(self) -> str:
-        """The same if the order is nondeterministic, so that its keys stand for the texts; else ""."""
+        """`recorded_order` if the order is nondeterministic, so that sort keys replace the strings. Otherwise ""."""
         return "" if is_deterministic(self.order) else self.recorded_order
 
 
@@ -83,9 +85,9 @@ class Partitioning(msgspec.Struct, frozen=True):
     semantics: Recorded = None
 
     def check_referable(self) -> None:
-        """Raises: 0A000 if the check of a foreign key, which calls no function, could not find a row's partition."""
+        """Raises: 0A000 if routing a row needs a user function, because foreign key checks cannot call one."""
         if any(column.own_class for column in self.columns):
-            raise unsupported("a foreign key to a table that is partitioned by an operator class of your own")
+            raise unsupported("a foreign key to a table that is partitioned by a user-defined operator class")
 
 
 class PartitionBound(msgspec.Struct, frozen=True):
@@ -93,7 +95,7 @@ class PartitionBound(msgspec.Struct, frozen=True):
 
     parent: TableId
     text: str
-    """The bound as SQL shows it."""
+    """The bound as SQL text."""
     default: bool = False
     keys: tuple[bytes, ...] = ()
     """The encoded values of a LIST bound."""
@@ -105,7 +107,7 @@ class PartitionBound(msgspec.Struct, frozen=True):
 
 
 def bound_encoder(columns: Sequence[PartitionColumn]) -> KeyEncoder:
-    """A function from values of these columns to their bytes in a bound."""
+    """Build a function that encodes values of these columns as a bound."""
     types = [key_oid(one.type_oid, one.key_revision) for one in columns]
     pairs = zip(columns, types, strict=True)
     encode = key_encoder([(key_type(oid) if one.order else oid, False, False) for one, oid in pairs])
@@ -116,7 +118,7 @@ def bound_encoder(columns: Sequence[PartitionColumn]) -> KeyEncoder:
 
 
 def bound_order(bound: PartitionBound) -> tuple[bool, bytes, int, int]:
-    """The sort key for partitions in PostgreSQL's scan order: by their least values, DEFAULT last."""
+    """The key that sorts partitions in PostgreSQL's scan order: by lowest value, with DEFAULT last."""
     return bound.default, min(bound.keys, default=bound.lower), bound.modulus, bound.remainder
 
 
@@ -124,10 +126,10 @@ class PartitionMap:
     """Finds the partition that holds a row, by the values of the partition key."""
 
     def __init__(self, partitioning: Partitioning, partitions: Iterable[tuple[int, PartitionBound]]) -> None:
-        """`partitions`: (anything that names the partition, its bound)."""
+        """`partitions` holds (identifier, bound) pairs. The caller chooses the identifiers."""
         self._strategy = partitioning.strategy
         self.sort_keys = [column.recorded_sort_keys for column in partitioning.columns]
-        """The nondeterministic order of each column that has one. `may_hold` gets its keys in place of texts."""
+        """Each column's nondeterministic order, if any. For such a column, `may_hold` takes sort keys, not strings."""
         types = [column.type_oid for column in partitioning.columns]
         self._keyed = keys_in(self.sort_keys, types) if any(self.sort_keys) else None
         columns = [
@@ -143,10 +145,10 @@ class PartitionMap:
         self.default: int | None = None
         self._listed: dict[bytes, int] = {}
         self._hashed: dict[int, dict[int, int]] = {}
-        """By modulus and remainder."""
+        """The hash partitions, by modulus and then by remainder."""
         self._bounds = dict(sorted(partitions, key=lambda pair: bound_order(pair[1])))
         self.names = tuple(self._bounds)
-        """All partitions, in the order in which they are read."""
+        """All partitions, in scan order."""
         self._places = {name: place for place, name in enumerate(self.names)}
         ranges: list[tuple[bytes, bytes, int]] = []
         for name, bound in self._bounds.items():
@@ -158,7 +160,7 @@ class PartitionMap:
                 ranges.append((bound.lower, bound.upper, name))
             else:
                 self._hashed.setdefault(bound.modulus, {})[bound.remainder] = name
-        if self._strategy == LIST:  # each value is a range of its own
+        if self._strategy == LIST:  # treat each value as a range
             ranges = sorted((key, key + ABOVE_ALL, name) for key, name in self._listed.items() if key != NULL_KEY)
         self._ranges = ranges
         self._lowers = [lower for lower, _, _ in ranges]
@@ -166,13 +168,14 @@ class PartitionMap:
         self._first = bound_encoder(columns[:1]) if self._strategy != HASH else None
 
     def in_order(self, names: Iterable[int]) -> list[int]:
-        """Some of the partitions, in the order in which they are read."""
+        """Sort the given partitions into scan order."""
         return sorted(names, key=self._places.__getitem__)
 
     def find(self, values: Sequence[Any]) -> int | None:
-        """The partition for these values of the key; None: there is none.
+        """The partition for these partition key values, or None if there is none.
 
-        A map calls no function of a user. So the values are followed by the hash of each that has an `own_class`.
+        The map never calls user functions. The caller therefore appends to `values` the hash of each column that has an
+        `own_class`.
         """
         return self._holder(values if self._keyed is None else self._keyed(values))
 
@@ -193,7 +196,7 @@ class PartitionMap:
         return self.default
 
     def holders(self, tests: Sequence[Test], values: Sequence[Any]) -> Iterable[int]:
-        """The partitions that may have rows that pass all tests, as for `may_hold`. It costs by those that it finds."""
+        """The partitions that may have rows that pass all tests (see `may_hold`). The cost grows with the result."""
         equal: dict[int, list[Any]] = {}
         first, behind = 0, len(self._ranges)
         for test, value in zip(tests, values, strict=True):
@@ -215,7 +218,7 @@ class PartitionMap:
         return found if self.default is None else found | {self.default}
 
     def _span(self, strategy: int, key: bytes) -> tuple[int, int]:
-        """From where to where the ranges lie that may hold a row whose first key column compares so with `key`."""
+        """The slice of ranges that may hold a row whose first key column satisfies `strategy` against `key`."""
         above = key + ABOVE_ALL
         first = 0 if strategy < EQUAL else bisect_right(self._uppers, above if strategy == GREATER else key)
         if strategy > EQUAL:
@@ -223,7 +226,7 @@ class PartitionMap:
         return first, bisect_left(self._lowers, key if strategy == LESS else above)
 
     def may_hold(self, name: int, tests: Sequence[Test], values: Sequence[Any]) -> bool:
-        """Whether a partition may have rows that pass all tests, each against its value (of ANY: a list of them)."""
+        """Whether a partition may have rows that pass all tests. `values` has each test's value, or a list for ANY."""
         equal: dict[int, Any] = {}
         for test, value in zip(tests, values, strict=True):
             if value is None:
@@ -239,7 +242,7 @@ class PartitionMap:
         return self._holder([equal[place] for place in range(len(self._types))]) == name
 
     def _reaches(self, name: int, strategy: int, key: bytes) -> bool:
-        """Whether the partition may hold a row whose first key column compares so with the one in `key`."""
+        """Whether the partition may hold a row whose first key column satisfies `strategy` against `key`."""
         bound = self._bounds[name]
         if self._strategy == LIST:
             return any(_compares(listed, strategy, key) for listed in bound.keys)
@@ -247,11 +250,11 @@ class PartitionMap:
 
 
 LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
-"""Strategies of btree."""
+"""The btree strategy numbers."""
 
 
 class Test(NamedTuple):
-    """A comparison of a column of the partition key, `column`th, with a value, or `many`: with any of an array."""
+    """A comparison of a partition key column with a value or, if `many` is set, with any element of an array."""
 
     column: int
     strategy: int

@@ -1,4 +1,4 @@
-"""Looks up objects that live in another object's descriptor, such as constraints and triggers, by their own oid."""
+"""Looks up, by their own oid, the objects stored inside another descriptor, such as constraints and triggers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def column_oid(relation_oid: int, column_id: int) -> int:
 
 
 class Parts:
-    """The parts of all objects in one snapshot. Those of unchanged objects are taken from another snapshot's."""
+    """An index of the parts of all objects in a snapshot, built incrementally from another snapshot's index."""
 
     __slots__ = ("_sources", "constraints", "not_nulls", "owned_sequences", "row_types", "sequences", "triggers")
 
@@ -35,9 +35,9 @@ class Parts:
         self.row_types: SharedMap[int, Table | View] = other.row_types.copy() if other else SharedMap()
         """Relations by the oid of their row type, and by the oid of its array type."""
         self.sequences: SharedMap[_Column, tuple[Sequence, ...]] = other.sequences.copy() if other else SharedMap()
-        """The sequences that each column owns: that of its identity, and then the oldest first."""
+        """The sequences that each column owns. The identity sequence comes first, then the others, oldest first."""
         self.owned_sequences: SharedMap[_Column, Sequence] = other.owned_sequences.copy() if other else SharedMap()
-        """The first of those."""
+        """The first of each column's `sequences`."""
         sources: tuple[SharedMap[int, Any], ...] = (relations, types)
         self._sources: tuple[SharedMap[int, Any], ...] = sources
         gone: list[_Object] = []
@@ -68,7 +68,7 @@ class Parts:
                 yield from ((self.not_nulls, column_oid(holder.id, c.id), holder) for c in holder.columns if c.not_null)
 
     def _place_sequences(self, changed: list[Sequence], relations: Mapping[int, object]) -> None:
-        """Renew the entries of the columns that own or owned these sequences."""
+        """Update the entries of the columns that own or used to own these sequences."""
         for sequence in changed:
             column = sequence.owned_by
             if column is None:

@@ -1,4 +1,6 @@
-"""Roles' passwords: kept only as SCRAM-SHA-256 secrets in PostgreSQL's text form, and valid until a role's date.
+"""Stores and checks role passwords, which are saved only as SCRAM-SHA-256 secrets in PostgreSQL's text format.
+
+A password expires at its role's VALID UNTIL time.
 
 Source: RFC 5802, RFC 7677; PostgreSQL 15, src/common/scram-common.c and src/backend/libpq/crypt.c.
 """
@@ -26,7 +28,7 @@ ITERATIONS: Final = 4096
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
 _CHECKED_ITERATIONS_MAX: Final = 100_000
-"""A secret of more iterations is not tried against the empty password, for nothing else runs meanwhile."""
+"""A secret with more iterations is not compared with the empty password, because that blocks the event loop."""
 
 _SECRET = re.compile(r"SCRAM-SHA-256\$([1-9][0-9]{0,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)")
 
@@ -41,7 +43,7 @@ class Verifier(NamedTuple):
 
 
 def parse_verifier(text: str) -> Verifier | None:
-    """The parts of "SCRAM-SHA-256$iterations:salt$stored:server"; None for a text that is no such secret."""
+    """Parse "SCRAM-SHA-256$iterations:salt$stored:server". Returns None if the text is not a valid secret."""
     match = _SECRET.fullmatch(text)
     if match is None:
         return None
@@ -55,13 +57,13 @@ def parse_verifier(text: str) -> Verifier | None:
 
 
 def derive(password: str, salt: bytes, iterations: int) -> Verifier:
-    """The secret of a password."""
+    """Derive the SCRAM secret of a password."""
     keys = keys_of(password, salt, iterations)
     return Verifier(iterations, salt, keys.stored, keys.server)
 
 
 def is_empty(password: str) -> bool:
-    """Whether a password is the empty one, given as it is or as its secret."""
+    """Whether a password is empty. It may be given in plain text or as a SCRAM secret."""
     given = parse_verifier(password)
     if given is None or given.iterations > _CHECKED_ITERATIONS_MAX:
         return not password
@@ -69,7 +71,7 @@ def is_empty(password: str) -> bool:
 
 
 def secret_of(password: str) -> str:
-    """The text to keep for a password; a password that already is such a text is kept."""
+    """The text to store for a password. A password that is already a SCRAM secret is stored unchanged."""
     if parse_verifier(password) is not None:
         return password
     iterations, *parts = derive(password, secrets.token_bytes(SALT_BYTES), ITERATIONS)
@@ -77,53 +79,53 @@ def secret_of(password: str) -> str:
     return f"SCRAM-SHA-256${iterations}:{salt}${stored}:{server}"
 
 
-# ---- how long a password is valid ----------------------------------------------------------------------
+# ---- password expiry -----------------------------------------------------------------------------------
 
 
 @lru_cache(maxsize=256)
 def _moment(text: str) -> int | None:
     try:
         value: int = input_function(TIMESTAMPTZ.oid, STORED_TEXT)(text)
-    except QueryError:  # kept by a version that did not look at it
+    except QueryError:  # stored by a release that did not validate it
         return None
     return value
 
 
 def utc_text(moment: int) -> str:
-    """A moment, in microseconds since 2000, as it is kept."""
+    """Format a timestamp, in microseconds since 2000, as it is stored."""
     return output_function(TIMESTAMPTZ.oid, STORED_TEXT)(moment)
 
 
 def valid_until(role: Role) -> int | None:
-    """The expiry of a role's password, in microseconds since 2000; None for never."""
+    """The expiry of a role's password, in microseconds since 2000, or None if it never expires."""
     return None if role.valid_until is None else _moment(role.valid_until)
 
 
 def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
-    """The verifier of a role at `wall_us`, in microseconds since 1970; None when no password is valid."""
+    """A role's verifier at `wall_us` (microseconds since 1970), or None if it has no valid password."""
     if role is None or role.verifier is None:
         return None
     end = valid_until(role)
     return None if end is not None and end < wall_us - UNIX_EPOCH_TO_2000_US else parse_verifier(role.verifier)
 
 
-# ---- what rests on the cluster's key -------------------------------------------------------------------
+# ---- values derived from the cluster's login key -------------------------------------------------------
 
 
 def unknown_verifier(user: str, key: bytes) -> Verifier:
-    """A mock verifier for a name without a password. Its salt is stable, as a real one's is."""
+    """A mock verifier for a user name that has no password. Its salt is stable, like that of a real verifier."""
     return Verifier(ITERATIONS, hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES], b"", b"")
 
 
 async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
-    """The key for `unknown_verifier`: made when it is first needed, unless this node only reads."""
+    """The key for `unknown_verifier`. It is created on first use, unless this node is read-only."""
     known = await coordinator.read_latest(codec.LOGIN_KEY)
     if known is not None or not writes:
         return known or secrets.token_bytes(KEY_BYTES)
     transaction = coordinator.begin(Isolation.READ_COMMITTED)
     try:
         [held] = await transaction.lock([codec.LOGIN_KEY], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        key = held.value or secrets.token_bytes(KEY_BYTES)  # another login may have made it meanwhile
+        key = held.value or secrets.token_bytes(KEY_BYTES)  # a concurrent login may have created it
         if held.value is None:
             transaction.put(codec.LOGIN_KEY, key)
     except BaseException:
@@ -134,6 +136,6 @@ async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
 
 
 async def system_identifier(coordinator: Coordinator, *, writes: bool) -> int:
-    """A number that all nodes of a cluster share, and no other cluster. It tells nothing of the key that it is from."""
+    """A number that identifies the cluster and is the same on all its nodes. It does not reveal the login key."""
     key = await login_key(coordinator, writes=writes)
     return int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1

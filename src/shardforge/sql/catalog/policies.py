@@ -17,13 +17,13 @@ class Policies(NamedTuple):
     """The policies that apply to one command."""
 
     permissive: tuple[Policy, ...]
-    """A row needs one of them."""
+    """A row must pass at least one of these."""
     restrictive: tuple[Policy, ...]
     """A row must also pass all of these."""
 
 
 def limited_by(catalog: CatalogSnapshot, table: Table, role: Role | None) -> Access | None:
-    """The role's rights, where the table's policies hold for it."""
+    """The role's `Access` if the table's policies apply to the role, otherwise None."""
     if not table.row_security:
         return None
     access = access_of(catalog, role)
@@ -33,7 +33,7 @@ def limited_by(catalog: CatalogSnapshot, table: Table, role: Role | None) -> Acc
 
 
 def policies_for(table: Table, access: Access, command: str) -> Policies:
-    """The policies for a letter of `Policy.command`. An error names the first restrictive one that fails."""
+    """The policies for a `Policy.command` letter. Restrictive ones are sorted, as errors name the first to fail."""
     found = [policy for policy in table.policies if _is_for(policy, access, command)]
     permissive = tuple(policy for policy in found if policy.permissive)
     return Policies(permissive, tuple(sorted((p for p in found if not p.permissive), key=lambda policy: policy.name)))
@@ -44,7 +44,7 @@ def _is_for(policy: Policy, access: Access, command: str) -> bool:
 
 
 def queries_of(table: Table) -> Iterator[tuple[Policy, str]]:
-    """A table's policies, each with the name of every field that holds a query."""
+    """Yield (policy, field name) for each field of a table's policies that holds a query."""
     for policy in table.policies:
         if policy.using is not None:
             yield policy, "using"

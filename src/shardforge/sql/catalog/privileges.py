@@ -1,7 +1,8 @@
-"""Privilege checks, from an object's access list, its owner, and the roles that may read or write everything.
+"""Checks privileges against an object's access list, its owner, and the roles that may read or write all data.
 
-Rights are PostgreSQL's letters: r SELECT, w UPDATE, a INSERT, d DELETE, D TRUNCATE, x REFERENCES, t TRIGGER, X EXECUTE,
-U USAGE, C CREATE, T TEMPORARY, c CONNECT, m MAINTAIN.
+Privileges (`rights` in the code) are PostgreSQL's letters: r SELECT, w UPDATE, a INSERT, d DELETE, D TRUNCATE, x
+REFERENCES, t TRIGGER, X EXECUTE, U USAGE, C CREATE, T TEMPORARY, c CONNECT, m MAINTAIN.
+
 Source: PostgreSQL 15, src/backend/utils/adt/acl.c, catalog/aclchk.c.
 """
 
@@ -55,11 +56,11 @@ ORDER: Final = "arwdDxtXUCTcsAm"
 """The order of the letters in an access list."""
 _KINDS_OF_DEFAULTS: Final = {"r": "r", "S": "s", "f": "f", "n": "n", "d": "d", "T": "T"}
 OWNER_RIGHTS: Final = {kind: DEFAULTS[other][1] for kind, other in _KINDS_OF_DEFAULTS.items()}
-"""All rights of each kind of object, which its owner has at first. The kinds are those of pg_default_acl."""
+"""The owner's default privileges for each kind of object. The kinds are those of pg_default_acl."""
 PUBLIC_RIGHTS: Final = {kind: DEFAULTS[other][0] for kind, other in _KINDS_OF_DEFAULTS.items()}
 COLUMN_RIGHTS: Final = "arwx"
 OPEN_SCHEMAS: Final = ("public", "pg_catalog", "information_schema")
-"""The schemas that a new database has, and that everybody may use."""
+"""The schemas of a new database, which all roles may use."""
 _MET_MAX: Final = 1000
 
 _KINDS: Final[dict[type, tuple[str, str]]] = {
@@ -102,12 +103,12 @@ def all_rights(kind: str) -> str:
 
 
 def sorted_rights(letters: Iterable[str]) -> str:
-    """Letters in PostgreSQL's order, each once."""
+    """Deduplicate privilege letters and sort them in PostgreSQL's order."""
     return "".join(sorted(set(letters), key=ORDER.index))
 
 
 def defaults(kind: str, owner: int) -> tuple[Grant, ...]:
-    """The access list of an object of which nothing was granted or revoked."""
+    """The default access list, for an object on which nothing was granted or revoked."""
     public = PUBLIC_RIGHTS[kind]
     everybody = (Grant(0, sorted_rights(public), owner),) if public else ()
     return (*everybody, Grant(owner, sorted_rights(OWNER_RIGHTS[kind]), owner))
@@ -141,7 +142,7 @@ def _grants_in(descriptor: Descriptor) -> list[Grant]:
 
 
 def roles_named(descriptor: Descriptor) -> set[int]:
-    """The roles on which an object relies."""
+    """The roles that an object references."""
     if isinstance(descriptor, Role):
         return {*descriptor.member_of, *descriptor.admin_of}
     roles = {descriptor.owner, *(grant.grantee for grant in _grants_in(descriptor))}
@@ -166,7 +167,7 @@ def rights_of(found: Securable, roles: Set[int]) -> set[str]:
 
 
 def may_maintain(catalog: CatalogSnapshot, found: Securable, roles: Set[int]) -> bool:
-    """Whether these roles have MAINTAIN on a relation. Before PostgreSQL 17 its owner cannot lose that."""
+    """Whether these roles have MAINTAIN on a relation. Before PostgreSQL 17 the owner always has it."""
     version = catalog.database.postgresql_version
     if MAINTAIN_ALL in roles or (version < MAINTAIN_SINCE and found.owner in roles):
         return True
@@ -199,7 +200,7 @@ def item_text(catalog: CatalogSnapshot, grant: Grant) -> str:
 
 
 def list_text(catalog: CatalogSnapshot, grants: AccessList) -> Array | None:
-    """An access list as the catalog tables show it; None while the defaults hold."""
+    """An access list as the system catalogs show it, or None if the defaults apply."""
     if grants is None:
         return None
     return Array(tuple(item_text(catalog, grant) for grant in as_shown(grants, catalog.database.postgresql_version)))
@@ -212,7 +213,7 @@ class Need(NamedTuple):
     """A right that a statement needs."""
 
     kind: str
-    """'r' relation, 'f' routine, 'n' schema, 'c' a catalog table for everybody, 's' one for superusers only."""
+    """'r' relation, 'f' routine, 'n' schema, 'c' public system catalog, 's' superuser-only system catalog."""
     oid: int
     right: str
     columns: frozenset[int] = frozenset()
@@ -222,23 +223,23 @@ class Need(NamedTuple):
 
 
 def denied(found: Securable, name: str = "") -> QueryError:
-    """42501 for a right that is missing."""
+    """The 42501 error for a missing privilege."""
     word = "aggregate" if isinstance(found, Routine) and found.kind == "a" else word_of(found)
     return QueryError(f"permission denied for {word} {name or found.name}", "42501")
 
 
 @dataclass(slots=True, eq=False)
 class Access:
-    """The privileges of a role that is no superuser, under one catalog snapshot."""
+    """The privileges of a non-superuser role under one catalog snapshot."""
 
     catalog: CatalogSnapshot
     role: Role
     roles: frozenset[int]
     """The roles whose rights this role has."""
     path: tuple[str, ...] = ()
-    """search_path, for what messages call an object."""
+    """The search_path, used to qualify object names in messages."""
     present: Access | None = None
-    """If the catalog is a follower's, and out of date: the role's rights now. It needs these too."""
+    """The role's current privileges, if `catalog` is an outdated follower snapshot. Both sets must pass a check."""
     _met: dict[int, tuple[Need, ...]] = field(default_factory=dict)
     """The needs that have already been checked, by id()."""
 
@@ -264,7 +265,7 @@ class Access:
             return
         found = self._object(need)
         if found is None:
-            return  # it has gone, and the statement says so
+            return  # it was dropped, which the statement itself reports
         if need.right in rights_of(found, self.roles):
             return
         if isinstance(found, (Table, View)) and self._has_columns(found, need):
@@ -286,7 +287,7 @@ class Access:
     def _has_columns(self, found: Table | View, need: Need) -> bool:
         if not found.column_acls or need.right not in COLUMN_RIGHTS:
             return False
-        # Older versions kept the rights on dropped columns.
+        # Older releases did not remove the privileges of dropped columns.
         live = found.column_acls.keys() - {column.id for column in found.columns if column.dropped}
         having = {attnum for attnum in live if need.right in column_rights(found, attnum, self.roles)}
         return need.columns <= having if need.columns else bool(having)
@@ -310,7 +311,7 @@ class Access:
         return may_maintain(self.catalog, found, self.roles)
 
     def require_maintain(self, found: Securable, index: str = "") -> None:
-        """Raises: 42501 unless the role maintains the relation. The message names `index`, if that is given."""
+        """Raises: 42501 unless the role has MAINTAIN on the relation. The message names `index`, if given."""
         if not self.maintains(found):
             known = self.catalog.database.postgresql_version >= MAINTAIN_SINCE
             what = f"index {index}" if index else f"{word_of(found)} {found.name}"
@@ -321,25 +322,25 @@ class Access:
         return found.owner in self.roles
 
     def require_owner(self, found: Owned) -> None:
-        """Raises: 42501 unless it is the owner's to do."""
+        """Raises: 42501 unless the role has the privileges of the object's owner."""
         if not self.owns(found):
             raise QueryError(f"must be owner of {word_of(found)} {self._shown(found)}", "42501")
 
     def _shown(self, found: Owned) -> str:
-        """The name of an object; of a function or type with the schema, unless that is searched."""
+        """An object's name for messages. Functions and types outside the search path are schema-qualified."""
         schema = self.catalog.schema_by_id(found.schema_id) if isinstance(found, Routine | UserType) else None
         return found.name if schema is None or schema.name in self.path else f"{schema.name}.{found.name}"
 
 
 def access_of(catalog: CatalogSnapshot, role: Role | None) -> Access | None:
-    """The `Access` that limits a role; None when nothing limits it."""
+    """The `Access` of a role, or None for a superuser, who is unrestricted."""
     if role is None:
-        role = Role(0, "", login=False, checked=True)  # one that has gone has no rights
+        role = Role(0, "", login=False, checked=True)  # a dropped role has no privileges
     return None if role.superuser else Access(catalog, role, memberships(catalog, role, inherited=True))
 
 
 def at_both_times(catalog: CatalogSnapshot, then: Access | None, now: Access | None) -> Access | None:
-    """The rights that a role has in an older `catalog`, and still has now."""
+    """The privileges that a role had in the older `catalog` and still has now."""
     if now is None:
         return then
     if then is None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class CopyProgress:
-    """COPY FROM."""
+    """The progress of COPY FROM."""
 
     database: str
     table: int
@@ -18,7 +18,7 @@ class CopyProgress:
 
 @dataclass(slots=True)
 class IndexProgress:
-    """CREATE INDEX."""
+    """The progress of CREATE INDEX."""
 
     database: str
     table: int

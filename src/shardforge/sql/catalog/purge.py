@@ -1,11 +1,15 @@
-"""Removing the stored rows of tables and indexes that no longer exist.
+"""Removes the stored rows of tables and indexes that no longer exist.
 
-DROP, TRUNCATE and rewrites leave a marker in the meta shard with their commit; rows are removed afterwards, a span that
-is the table's alone by one command a shard, others in batches, and the marker last, so that a crash in between only
-means that it is done again. Nobody can read these rows any more: their table's lock was held exclusively until the
-marker was committed. Stale readers on other nodes are told where it begins (`Clear.horizon`).
-What was dropped after a timestamp that a backup still reads at stays until the backup has it. The controller does
-this work. A DDL statement of any process places a marker before it fills a storage, which is spared while it runs.
+DROP, TRUNCATE and rewrites commit a marker to the meta shard, and the controller removes the rows afterwards. A span
+that belongs to the table alone is cleared with one command per shard. Keys interleaved with other tables are deleted in
+batches. The marker is removed last, so after a crash the work is simply repeated.
+
+No transaction can still read these rows, because the table was locked exclusively until the marker committed. Stale
+reads on other nodes learn from `Clear.horizon` at which timestamp the removal takes effect. Data dropped after a
+timestamp that a backup is still reading at is retained until the backup has read it.
+
+A DDL statement in any process also writes a marker before it fills new storage. That marker is skipped while the
+statement's transaction is running.
 """
 
 from __future__ import annotations
@@ -37,9 +41,9 @@ from shardforge.txn.store import Store
 _BATCH: Final = limits.declare(__name__, "_BATCH", 1000, small=3)
 _KEYS_A_ROUND: Final = limits.declare(__name__, "_KEYS_A_ROUND", 100_000, small=20)
 _TABLES_AT_ONCE: Final = limits.declare(__name__, "_TABLES_AT_ONCE", 8, small=2)
-"""They share their log entries and syncs. A replica takes up to some milliseconds to empty each."""
+"""Tables that are cleared together share log entries and syncs. Each takes a replica up to a few milliseconds."""
 PAUSE_SECONDS: Final = 1.0
-"""The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
+"""How long dropped rows are retained for follower reads on other nodes. It exceeds their usual lag."""
 
 BUILDING: Final = Method("purge.building", NOTHING, list[bytes], seconds=CALL_SECONDS)
 WANTED: Final = Method("purge.wanted", NOTHING, NOTHING, seconds=CALL_SECONDS)
@@ -55,7 +59,7 @@ def spaces_of(dropped: codec.Dropped) -> Iterator[IndexSpace]:
 
 
 class Purger:
-    """One process's part in the removal."""
+    """Runs the purge in the controller process, and requests it from the controller in the others."""
 
     def __init__(self, catalog: CatalogStore, store: Store) -> None:
         self._catalog = catalog
@@ -75,14 +79,14 @@ class Purger:
             self._wanted.set()
 
     async def _building(self, _sender: int = 0, _: None = None) -> list[bytes]:
-        """The markers that a transaction of this process may still remove."""
+        """The markers of storage that a transaction of this process is still building, and may still remove."""
         building = self._catalog.building
         for key in [key for key, owner in building.items() if not (owner.is_open or owner.undecided)]:
             del building[key]
         return list(building)
 
     def start(self, owner: Tasks) -> None:
-        """Purge whenever it is wanted. A new controller takes up what its predecessor has left."""
+        """Start the job that purges on request. A new controller resumes its predecessor's unfinished work."""
         self._store.start(Job("purge takeover", Lifetime.CONTROLLER, self._want, None))
         _ = self._store.host.jobs.start(Job("purge", Lifetime.INCARNATION, self.run, self._wanted.wait), owner)
 
@@ -92,14 +96,14 @@ class Purger:
         if not self._store.controls:
             await self._building()
             await self._store.membership.calls.to_controller(WANTED, None)
-            await self._catalog.peers.clock.sleep(0)  # this process may still take itself for the controller
+            await self._catalog.peers.clock.sleep(0)  # this process may still consider itself the controller
         elif await self.purge(PAUSE_SECONDS):
             self._wanted.set()
 
     async def purge(self, pause_seconds: float = 0.0) -> int:
-        """Remove what markers name, and return how many keys went of spans that other tables share.
+        """Remove the data that markers reference. Returns the number of keys deleted from shared spans.
 
-        During the pause, the stale reads of other nodes move on, past the markers.
+        The pause lets stale reads on other nodes advance past the markers.
         """
         coordinator, peers = self._catalog.coordinator, self._catalog.peers
         markers, horizon = await _markers(coordinator)
@@ -115,7 +119,7 @@ class Purger:
             due: dict[bytes, list[IndexSpace]] = {}
             for key, dropped in markers[first : first + _TABLES_AT_ONCE]:
                 if key not in spared:
-                    placed, marker = await coordinator.newest(key)  # its builder may have committed before it was asked
+                    placed, marker = await coordinator.newest(key)  # its builder may have just committed
                     if marker is not None and placed <= held_from:
                         due[key] = list(spaces_of(dropped))
             removed += await _remove(coordinator, due, horizon, _KEYS_A_ROUND - removed)
@@ -125,7 +129,7 @@ class Purger:
 
 
 async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], horizon: Timestamp, limit: int) -> int:
-    """Empty the spaces of some markers, and remove the markers whose work is done. Return the count of shared keys."""
+    """Empty the spaces of some markers, and remove the finished markers. Returns the number of shared keys deleted."""
     own = [tuple(span for one in spaces if one.place() is None for span in one.whole()) for spaces in due.values()]
     await coordinator.clear(list(dict.fromkeys(own)), horizon)
     removed, done = 0, []
@@ -144,7 +148,7 @@ async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], 
 async def _markers(
     coordinator: Coordinator,
 ) -> tuple[list[tuple[bytes, codec.Dropped]], Timestamp]:
-    """The markers, and the timestamp at which they were read: from it on the catalog does not name what they do."""
+    """Read the markers. Also returns the read timestamp, from which the catalog no longer references their data."""
     found: list[tuple[bytes, codec.Dropped]] = []
     start = codec.DROPPED_PREFIX
     transaction = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)

@@ -1,7 +1,7 @@
-"""Identifiers and literals as SQL text, quoted exactly where PostgreSQL quotes them.
+"""Quotes identifiers and literals exactly where PostgreSQL quotes them.
 
-Source: PostgreSQL 15, quote_identifier in src/backend/utils/adt/ruleutils.c; the words are its keywords that
-are not unreserved (pg_get_keywords).
+Source: PostgreSQL 15, quote_identifier in src/backend/utils/adt/ruleutils.c. `KEYWORDS` lists the keywords that are not
+unreserved (pg_get_keywords).
 """
 
 from __future__ import annotations

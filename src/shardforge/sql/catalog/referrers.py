@@ -1,4 +1,7 @@
-"""An index from a key to the objects that name it. Snapshots pass it on, so DDL reads no other objects."""
+"""A reverse index from a key to the objects that reference it.
+
+Each snapshot derives the index incrementally from another snapshot's, so DDL does not read unrelated objects.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,14 @@ from shardforge.scheduler.yielding import yield_point
 
 
 class Referrers:
-    """The oids of objects, by the keys that a function finds in them. Immutable."""
+    """An immutable index of object oids, by the keys that a function extracts from each object."""
 
     __slots__ = ("_users", "objects")
 
     def __init__(
         self, named: Callable[[Any], Iterable[object]], objects: SharedMap[int, Any], other: Referrers | None
     ) -> None:
-        """`other` is the index of another snapshot. Only the objects that differ from its own are read."""
+        """`other` is the index of another snapshot. Only the objects that differ from that snapshot's are read."""
         self.objects = objects
         self._users: Members = other._users.copy() if other else SharedMap()
         before: SharedMap[int, Any] = other.objects if other else SharedMap()
@@ -27,5 +30,5 @@ class Referrers:
             move_member(self._users, oid, old, new)
 
     def of(self, keys: Iterable[object]) -> list[Any]:
-        """The objects that name any of the keys, the oldest first."""
+        """The objects that reference any of the keys, oldest first."""
         return [self.objects[oid] for oid in sorted({oid for key in keys for oid in members(self._users, key)})]

@@ -1,7 +1,7 @@
-"""Catalog tables: relations whose rows are computed when they are read.
+"""Defines virtual tables: the system catalogs, whose rows are computed when they are read.
 
-A `VirtualTable` has PostgreSQL's columns and oid; `rows` makes its rows from a context. Nothing is stored and
-nothing can be changed. `VirtualContext` is all that a generator may ask for.
+A `VirtualTable` has PostgreSQL's columns and oid, and a `rows` function that generates its rows. It stores nothing and
+is read-only. `VirtualContext` is the interface through which a generator gets all its input.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ class Activity(NamedTuple):
     ssl_version: str | None = None
     ssl_cipher: str | None = None
     awaited_lock: str | None = None
-    """The kind of lock that it waits for, by PostgreSQL's name of the wait event."""
+    """The kind of lock that the session is waiting for, as the name of a PostgreSQL wait event."""
 
 
 class Details(NamedTuple):
-    """The facts about a session that are asked for apart from its activity."""
+    """Session information that is requested separately from its `Activity`."""
 
     holder: int | None = None
-    """The number of its transaction, if that holds old row versions back."""
+    """The number of its transaction, if that prevents the removal of old row versions."""
     key_bits: int | None = None
-    """The strength of its TLS."""
+    """The key length of its TLS connection."""
 
 
 class ListedFile(NamedTuple):
@@ -70,7 +70,7 @@ class ListedFile(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """A run-time parameter of a session. `shown` has a unit; `value`, `default` and `reset` count that of `row`."""
+    """A session's run-time parameter. `shown` includes a unit. `value`, `default` and `reset` are in `row`'s unit."""
 
     name: str
     shown: str
@@ -83,7 +83,7 @@ class Setting(NamedTuple):
 
 
 class VirtualSettings(TypeSettings, Protocol):
-    """The session's settings. The definitions of views are bound with them, so they are `BindSettings` too."""
+    """The session's settings. They also implement `BindSettings`, because view definitions are bound with them."""
 
     replica: bool
 
@@ -91,7 +91,7 @@ class VirtualSettings(TypeSettings, Protocol):
     def acting_role(self, catalog: CatalogSnapshot) -> Role: ...
     @property
     def user(self) -> str:
-        """The role whose rights count."""
+        """The role whose privileges apply."""
         ...
 
     def all(self) -> Sequence[Setting]:
@@ -100,19 +100,19 @@ class VirtualSettings(TypeSettings, Protocol):
 
 
 class RowLock(NamedTuple):
-    """A lock on a row, or the wait for one; `pid` and `table` are None when they are nobody's that SQL knows."""
+    """A held or awaited row lock. `pid` and `table` are None if it maps to no SQL session or table."""
 
     pid: int | None
     table: int | None
     key: str
-    """In hex."""
+    """The row's key in hex."""
     transaction: int
     strength: int
     granted: bool
 
 
 class AdvisoryLock(NamedTuple):
-    """An advisory lock, or the wait for one; the numbers as in pg_locks."""
+    """A held or awaited advisory lock, with the same numbers as in pg_locks."""
 
     pid: int
     database: int
@@ -124,7 +124,7 @@ class AdvisoryLock(NamedTuple):
 
 
 class SessionMetrics(NamedTuple):
-    """What the sessions of a database have met. The fields are those of `DatabaseCounts`."""
+    """The session counters of a database. The fields are those of `DatabaseCounts`."""
 
     deadlocks: int = 0
     damaged_reads: int = 0
@@ -142,7 +142,7 @@ class SessionMetrics(NamedTuple):
 
 
 class DatabaseMetrics(NamedTuple):
-    """The metrics that pg_stat_database shows of one database, since the node began to serve or the last reset."""
+    """The pg_stat_database metrics of one database, since the node started serving or since the last reset."""
 
     committed: int = 0
     rolled_back: int = 0
@@ -154,7 +154,7 @@ class DatabaseMetrics(NamedTuple):
 
 
 class TableMetrics(NamedTuple):
-    """The metrics that pg_stat_user_tables shows of one table, since the node began to serve."""
+    """The pg_stat_user_tables metrics of one table, since the node started serving."""
 
     scans: int
     rows_scanned: int
@@ -166,7 +166,10 @@ class TableMetrics(NamedTuple):
 
 
 class AnalysisMetrics(NamedTuple):
-    """The samples of one table. Counts are since the node began to serve; times are microseconds since 2000."""
+    """The ANALYZE metrics of one table.
+
+    Counts are since the node started serving. Times are microseconds since 2000.
+    """
 
     mod_since_analyze: int
     analyze_count: int
@@ -186,7 +189,7 @@ class VirtualContext(Protocol):
     def search_path(self) -> Sequence[str]: ...
     @property
     def access(self) -> Access | None:
-        """The limits of the user; None: there are none."""
+        """The user's privileges, or None if the user is unrestricted."""
         ...
 
     @property
@@ -202,11 +205,11 @@ class VirtualContext(Protocol):
     def log_totals(self) -> LogTotals: ...
     def subscription_errors(self, subscription: int) -> int: ...
     def reset_us(self, view: str) -> int:
-        """When a view was reset by that name of pg_stat_reset_shared, in microseconds since 1970; 0: never."""
+        """When pg_stat_reset_shared last reset this target, in microseconds since 1970, or 0 if it never has."""
         ...
 
     def progress(self) -> Iterable[tuple[int, Progress]]:
-        """(pid, how far its statement is) of those that the user may watch."""
+        """The (pid, progress) of each running statement that the user may see."""
         ...
 
     def number_of(self, activity: Activity) -> int:
@@ -252,7 +255,7 @@ class VirtualContext(Protocol):
         ...
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> Sequence[Position]:
-        """Where these sequences are."""
+        """The current positions of these sequences."""
         ...
 
     def large_objects(self) -> Sequence[LargeObject]:
@@ -270,15 +273,15 @@ class VirtualContext(Protocol):
         ...
 
     wanted: tuple[str, frozenset[Any]] | None
-    """A column, and the values that rows must have there; others may be left out."""
+    """A filter hint: (column, values). A generator may omit rows that have other values in that column."""
 
     def only(self, relations: Iterable[int], wanted: tuple[str, frozenset[Any]] | None) -> VirtualContext:
-        """The same for rows about these relations alone, and with the `wanted` values in a column."""
+        """A copy of this context that is restricted to the given relations and has the filter hint `wanted`."""
         ...
 
 
 class Wanted(NamedTuple):
-    """A condition on rows: the column at a place has one of the values, or none of them."""
+    """A row filter: the column at position `place` has one of the values or, if `negated`, none of them."""
 
     place: int
     values: frozenset[Any]
@@ -287,7 +290,7 @@ class Wanted(NamedTuple):
 
 Rows = Callable[[VirtualContext], Iterable[tuple[Any, ...]]]
 Find = Callable[[VirtualContext, Collection[int] | None, Sequence[Wanted]], Iterable[tuple[Any, ...]]]
-"""The rows that meet all conditions. It is told the relations that can have such rows, if they are known."""
+"""Returns the rows that satisfy all filters. The second argument lists the candidate relations, if known."""
 
 
 DEFAULT_TABLESPACE: Final = 1663
@@ -310,7 +313,7 @@ _ARRAY_TYPES: Final = {
     4066: 10093,
     6101: 10112,
 }
-"""The arrays over the row types whose oids PostgreSQL has fixed by hand. Any other comes just before its element."""
+"""The array types of the row types that have fixed oids in PostgreSQL. For the others it is the oid minus one."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -326,7 +329,7 @@ class VirtualTable:
     """pg_class.relkind: 'r' table, 'v' view."""
     type_oid: int = 0
     find: Find | None = None
-    """The search among kept rows, if the table's rows follow from the catalog alone."""
+    """Searches cached rows. Set if the table's rows depend only on the catalog."""
 
     @property
     def is_shared(self) -> bool:
@@ -335,7 +338,7 @@ class VirtualTable:
 
     @property
     def array_type_oid(self) -> int:
-        """The oid of the array over its row type."""
+        """The oid of the array type of its row type."""
         return _ARRAY_TYPES.get(self.type_oid, self.type_oid - 1)
 
 
@@ -343,7 +346,7 @@ SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16
 
 
 def is_of_other_session(context: VirtualContext, sequence: SequenceDescriptor) -> bool:
-    """Whether a sequence is another session's temporary one. Only that session's process knows its position."""
+    """Whether a sequence is a temporary one of another session. Only that session's process has its position."""
     return bool(sequence.temporary_session) and context.snapshot.qualified_name(sequence)[0] not in context.search_path
 
 

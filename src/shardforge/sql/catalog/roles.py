@@ -1,6 +1,8 @@
-"""Roles that every cluster has, and who is a member of what.
+"""Defines the predefined roles, and resolves role memberships.
 
-A membership gives the rights of the role (INHERIT), the use of SET ROLE (SET), and a say about its members (ADMIN).
+A membership can confer the role's privileges (INHERIT), permission to SET ROLE to it (SET), and permission to manage
+its members (ADMIN).
+
 Source: PostgreSQL 15, src/include/catalog/pg_authid.dat; src/backend/utils/adt/acl.c (roles_is_member_of).
 """
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 DROPPED_ROLE: Final = "a role that was dropped while a session still used it, with the OID "
-"""With its oid, this names such a role inside the session. It is too long to be the name of another."""
+"""Followed by the oid, this is a dropped role's name within a session. It is too long to clash with a real name."""
 READ_ALL_DATA: Final = 6181
 WRITE_ALL_DATA: Final = 6182
 DATABASE_OWNER: Final = 6171
@@ -35,9 +37,9 @@ NEWER_ROLES: Final = {
     MAINTAIN_ALL: ("pg_maintain", 17),
     6392: ("pg_signal_autovacuum_worker", 18),
 }
-"""Predefined roles, with the version of PostgreSQL that brought them."""
+"""Predefined roles, with the PostgreSQL version that introduced each."""
 OPTIONS_SINCE: Final = 16
-"""The version of PostgreSQL from which on each membership has INHERIT and SET of its own."""
+"""The first PostgreSQL version in which each membership has its own INHERIT and SET options."""
 
 PREDEFINED: Final[Mapping[int, Role]] = {
     oid: Role(oid, name, login=False, member_of=member_of, checked=True)
@@ -60,12 +62,12 @@ PREDEFINED: Final[Mapping[int, Role]] = {
 
 
 def is_listed(catalog: CatalogSnapshot, oid: int) -> bool:
-    """Whether the catalog tables show a role. A dump must name none that its version lacks."""
+    """Whether the system catalogs list a role. A dump must not reference a role that its version lacks."""
     return oid not in NEWER_ROLES or NEWER_ROLES[oid][1] <= catalog.database.postgresql_version
 
 
 def grants_to(member: Role, group: int) -> list[Membership]:
-    """The grants of a role to a direct member. Other roles have none."""
+    """The grants of role `group` to `member`. Empty unless it is a direct member."""
     if group not in member.member_of:
         return []
     return [one for one in member.memberships if one.role == group] or [Membership(group, group in member.admin_of)]
@@ -82,7 +84,7 @@ def may_set(member: Role, group: int) -> bool:
 
 
 def memberships(catalog: CatalogSnapshot, role: Role, *, inherited: bool) -> frozenset[int]:
-    """The role and those it is a member of, however indirectly. `inherited`: only those whose rights it has."""
+    """The role and all roles it belongs to, transitively. With `inherited`, only those whose privileges it has."""
     return _reached(catalog, role, inherits if inherited else None)
 
 
@@ -116,12 +118,12 @@ def administers(catalog: CatalogSnapshot, role: Role, group: Role) -> bool:
 
 
 def as_it_was(role: Role) -> Role:
-    """A stored role with its rights: before they were checked, every login could do everything."""
+    """Make a login role stored before privileges were checked a superuser, because it was unrestricted then."""
     return role if role.checked or role.superuser or not role.login else replace(role, superuser=True)
 
 
 def session_defaults(database: Database | None, role: Role) -> dict[str, str]:
-    """A session's settings from ALTER DATABASE and ALTER ROLE. Those for the role in this database win."""
+    """A session's settings from ALTER DATABASE and ALTER ROLE. Those for the role in this database take precedence."""
     if database is None:
         return role.settings
     settings = database.settings

@@ -12,9 +12,9 @@ class Parameter(msgspec.Struct, frozen=True):
     type_oid: int
     mode: str = "i"
     default: str | None = None
-    """SQL text."""
+    """The default expression, as SQL text."""
     domain: int = 0
-    """The domain (or array over one) whose values it takes, which are of `type_oid`."""
+    """The parameter's domain, or array of a domain. `type_oid` is then the base type."""
 
     @property
     def declared(self) -> int:
@@ -27,13 +27,13 @@ class Uses(msgspec.Struct, frozen=True):
 
     relations: tuple[int, ...]
     columns: tuple[tuple[int, int], ...]
-    """(relation, column)."""
+    """(relation oid, column id) pairs."""
     others: tuple[int, ...]
-    """Types, functions and objects of text search."""
+    """Types, functions and text search objects."""
 
 
 class Operator(msgspec.Struct, frozen=True):
-    """An operator that calls a function of the database's own. `left` is 0 for a prefix operator."""
+    """A user-defined operator. `left` is 0 for a prefix operator."""
 
     oid: int
     name: str
@@ -45,7 +45,7 @@ class Operator(msgspec.Struct, frozen=True):
 
 
 class Cast(msgspec.Struct, frozen=True):
-    """A cast by a function, which it is kept with, or through text."""
+    """A user-defined cast. It calls a function, in whose descriptor it is stored, or converts through text."""
 
     oid: int
     source: int
@@ -60,11 +60,11 @@ class Aggregate(msgspec.Struct, frozen=True):
     """The definition of a user-defined aggregate: its state and its functions."""
 
     transition: int
-    """The function that makes a state and the arguments of a row the next state."""
+    """The transition function, which computes the next state from the state and a row's arguments."""
     state_type: int
     initial: str | None = None
-    """The first state as text; None: NULL."""
+    """The initial state as text, or None for NULL."""
     final: int = 0
-    """The function that makes the last state the result; 0: it is that."""
+    """The final function, which computes the result from the last state. If 0, the last state is the result."""
     final_extra: bool = False
-    """Whether that function gets a NULL for each argument besides, which only tells it the types."""
+    """Whether the final function also receives a NULL for each argument, which only conveys the argument types."""

@@ -1,7 +1,7 @@
-"""The functions and procedures of a database, as one snapshot knows them.
+"""Indexes the functions and procedures of a database for one catalog snapshot.
 
-An index is never changed: a change makes another, so snapshots share theirs. Each routine is there as a row of pg_proc
-too, which is what the binder resolves calls over, beside PostgreSQL's own.
+The index is immutable. A change creates a new index, so snapshots can share one. Each routine is also held as a pg_proc
+row, because the binder resolves calls against those rows together with the built-in ones.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from shardforge.sql.catalog.routine_parts import Cast, Operator, Parameter
 from shardforge.sql.types.registry import find_type
 
 STORED_ROUTINE: Final = "pg_catalog.routine_"
-"""The former spelling of expressions has a function as this prefix, its oid, and the oid of the call's result type."""
+"""The legacy expression format writes a function as this prefix, its oid, and the oid of the call's result type."""
 INPUT_MODES: Final = ("i", "b", "v")
 OUTPUT_MODES: Final = ("o", "b", "t")
 POLYMORPHIC_ARRAYS: Final = {2277: 2283, 5078: 5077}
-"""anyarray and anycompatiblearray with what stands for their elements."""
+"""Maps anyarray and anycompatiblearray to their polymorphic element types."""
 
 
 class Known(NamedTuple):
@@ -34,12 +34,12 @@ class Known(NamedTuple):
 
 
 def inputs(routine: Routine) -> tuple[Parameter, ...]:
-    """The parameters that a call gives."""
+    """The input parameters of a routine."""
     return tuple(p for p in routine.parameters if p.mode in INPUT_MODES)
 
 
 def outputs(routine: Routine) -> tuple[Parameter, ...]:
-    """The parameters that the result is made of."""
+    """The output parameters of a routine."""
     return tuple(p for p in routine.parameters if p.mode in OUTPUT_MODES)
 
 
@@ -54,13 +54,13 @@ def _element(array: int) -> int:
 
 
 def row_of(routine: Routine, *, declared: bool = False) -> pgdata.ProcRow:
-    """The routine as calls are resolved over it; `declared`: as pg_proc has it, with domains in their places."""
+    """The routine's pg_proc row for call resolution. With `declared`, it keeps domains, as pg_proc shows them."""
 
     def type_of(parameter: Parameter) -> int:
         return parameter.declared if declared else parameter.type_oid
 
     parameters = routine.parameters
-    given = inputs(routine) if routine.kind != "p" else parameters  # CALL names OUT parameters too
+    given = inputs(routine) if routine.kind != "p" else parameters  # CALL also passes OUT parameters
     every = any(p.mode != "i" for p in parameters)
     variadic = next((p for p in given if p.mode == "v"), None)
     named = any(p.name for p in parameters)
@@ -84,16 +84,17 @@ def row_of(routine: Routine, *, declared: bool = False) -> pgdata.ProcRow:
 
 
 def operator_row(known: Known, operator: Operator) -> pgdata.OperatorRow:
-    """The row of pg_operator of an operator of the database's own."""
+    """The pg_operator row of a user-defined operator."""
     kind = "b" if operator.left else "l"
     types = (operator.left, operator.right, known.row.prorettype)
     return pgdata.OperatorRow(operator.oid, operator.name, kind, False, False, *types, 0, 0, known.row.oid)
 
 
 class RoutineIndex:
-    """Routines by oid and by name.
+    """An index of routines by oid and by name.
 
-    A function of PostgreSQL's own is stored only to keep the operators and casts that call it, and is none of them.
+    A built-in function is stored only to hold the user-defined operators and casts that call it. It does not count as
+    one of the database's routines.
     """
 
     __slots__ = ("_by_id", "_by_name", "_called", "_in_schema", "casts")
@@ -109,7 +110,7 @@ class RoutineIndex:
         self._apply((routine.id, routine) for routine in routines)
 
     def changed(self, changes: Iterable[tuple[int, Routine | None]]) -> RoutineIndex:
-        """The index with other definitions of routines, or without them."""
+        """Return a copy with the changes applied. A value of None removes the routine."""
         made = RoutineIndex()
         made._by_id, made._by_name, made._called = self._by_id.copy(), self._by_name.copy(), self._called.copy()
         made._in_schema = self._in_schema.copy()
@@ -117,7 +118,7 @@ class RoutineIndex:
         return made
 
     def _apply(self, changes: Iterable[tuple[int, Routine | None]]) -> None:
-        names = self._by_name  # its lists are replaced, as other indexes share them
+        names = self._by_name  # replace its lists instead of mutating them: other indexes share them
         for oid, routine in changes:
             before = self._by_id.discard(oid)
             self._called.pop(oid, None)
@@ -146,7 +147,7 @@ class RoutineIndex:
         return shared(self._by_id)
 
     def of_schema(self, schema_id: int) -> list[Routine]:
-        """The routines of one schema, the oldest first."""
+        """The routines of one schema, oldest first."""
         return [self._by_id[oid].routine for oid in members(self._in_schema, schema_id)]
 
     def called(self) -> list[Routine]:
@@ -154,11 +155,11 @@ class RoutineIndex:
         return [known.routine for known in self._called.values()]
 
     def get(self, oid: int) -> Known | None:
-        """The routine with an oid."""
+        """Look up a user-defined routine by oid."""
         return self._by_id.get(oid) if oid >= FIRST_USER_OID else None
 
     def stored(self, oid: int) -> Routine | None:
-        """The stored descriptor of a function, which a built-in function may have too."""
+        """Look up a stored descriptor by oid, including that of a built-in function."""
         known = self._by_id.get(oid)
         return None if known is None else known.routine
 
@@ -182,7 +183,7 @@ class RoutineIndex:
 
 
 # ---- the functions of built-in extensions --------------------------------------------------------
-# They have no descriptors. The extension keeps their access lists, and a `Routine` stands in for each.
+# These have no descriptors. The extension stores their access lists, and a synthetic `Routine` represents each.
 
 
 def extension_function(extensions: Extensions, oid: int) -> Routine | None:
@@ -192,12 +193,12 @@ def extension_function(extensions: Extensions, oid: int) -> Routine | None:
 
 
 def functions_of(extension: Extension) -> Iterator[Routine]:
-    """The functions and aggregates of a built-in extension. One from files has ordinary routines instead."""
+    """The functions and aggregates of a built-in extension. An extension from files has ordinary routines instead."""
     return (_stand_in(extension, row) for row in (() if extension.from_files else pgdata.procs(extension.name)))
 
 
 def with_functions(extension: Extension, functions: Iterable[Routine]) -> Extension:
-    """The extension with the access lists of these functions; itself if none has changed."""
+    """Update an extension with the access lists of these functions. Returns the same object if none has changed."""
     acls = extension.function_acls | {one.id: one.acl for one in functions if one.acl is not None}
     return extension if acls == extension.function_acls else replace(extension, function_acls=acls)
 

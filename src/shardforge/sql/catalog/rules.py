@@ -1,4 +1,4 @@
-"""Rules of tables and views: what INSERT, UPDATE and DELETE do besides, or instead.
+"""Defines rewrite rules: statements that run in addition to, or instead of, an INSERT, UPDATE or DELETE.
 
 Source: PostgreSQL 15, src/include/catalog/pg_rewrite.h; chapter 41.4 of the manual.
 """
@@ -17,7 +17,7 @@ EVENTS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A rule. Its texts speak of the statement's rows as `old` and `new`."""
+    """A rewrite rule. Its condition and actions refer to the statement's rows as `old` and `new`."""
 
     oid: int
     name: str
@@ -27,21 +27,21 @@ class Rule(msgspec.Struct, frozen=True):
     actions: tuple[str, ...] = ()
     """The rule's statements; empty for DO NOTHING."""
     enabled: str = "O"
-    """pg_rewrite.ev_enabled: 'O' on, 'D' off, 'R' and 'A' for replicas, and always."""
+    """pg_rewrite.ev_enabled: 'O' enabled, 'D' disabled, 'R' replica only, 'A' always."""
     comment: str | None = None
     depends_on: tuple[int, ...] = ()
-    """The relations that the texts name."""
+    """The relations that the condition and actions reference."""
     depends_on_columns: tuple[tuple[int, int], ...] = ()
     depends_on_types: tuple[int, ...] = ()
     bindings: StoredBindings = None
 
     @property
     def replaces(self) -> bool:
-        """Whether the statement itself is never carried out."""
+        """Whether the rule always replaces the original statement."""
         return self.instead and self.condition is None
 
 
 def enabled(rules: Iterable[Rule], event: str, *, replica: bool) -> list[Rule]:
-    """The rules that hold for a statement, in the order in which they are applied."""
+    """The enabled rules for an event, in the order in which they are applied."""
     on = "RA" if replica else "OA"
     return sorted((rule for rule in rules if rule.event == event and rule.enabled in on), key=lambda rule: rule.name)

@@ -1,7 +1,9 @@
-"""A session's use of sequences. `sharing.sequence_service` gives the values.
+"""Implements the sequence functions for a session. `sharing.sequence_service` allocates the values.
 
-`SequenceState` holds what is one session's: currval and lastval; `SequenceFunctions` are the SQL functions. Where the
-next value is not in this process's memory, `nextval` waits for it amid its expression.
+`SequenceState` holds the per-session state, such as currval and lastval. `SequenceFunctions` implements the SQL
+functions. If the next value is not cached in this process, `nextval` waits for it in the middle of expression
+evaluation.
+
 Source: PostgreSQL 15, src/backend/commands/sequence.c.
 """
 
@@ -17,35 +19,35 @@ from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore, Spares
 
 REPLAYED_MAX: Final = 50_000
-"""A retry draws at most this many values again. Further ones are new, and leave a gap."""
+"""The maximum number of values that a retry reuses. Beyond it, the retry takes new values and leaves a gap."""
 
 
 class TransactionModes(Protocol):
-    """Whether the transaction under way may write."""
+    """Reports whether the current transaction is read-only."""
 
     @property
     def reads_only(self) -> bool: ...
 
 
 class SequenceUser(Protocol):
-    """How a session gets at sequences."""
+    """The interface through which a session accesses sequences."""
 
     @property
     def statement_us(self) -> int:
-        """The beginning of the present statement, which tells it from others."""
+        """The start time of the current statement, which also identifies it."""
         ...
 
     def find(self, oid: int) -> Sequence | None:
-        """One as it is defined now. The catalog of a long statement may be older."""
+        """Look up a sequence's current definition. A long statement's catalog snapshot may be older."""
         ...
 
     async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
-        """Call `use` with one, while no other transaction changes its definition. Raises: 42P01, 40P01, 55P03."""
+        """Call `use` on a sequence while its definition is locked against changes. Raises: 42P01, 40P01, 55P03."""
         ...
 
 
 def defined(user: SequenceUser, oid: int) -> Sequence:
-    """A sequence as it is defined now. Raises: 42P01."""
+    """A sequence's current definition. Raises: 42P01."""
     sequence = user.find(oid)
     if sequence is None:
         raise QueryError(f"could not open relation with OID {oid}", "42P01")
@@ -53,7 +55,7 @@ def defined(user: SequenceUser, oid: int) -> Sequence:
 
 
 class Draws(NamedTuple):
-    """A session's use of sequences when a statement that may be retried began."""
+    """A session's sequence state at the start of a retryable statement."""
 
     position: int
     current: dict[int, int]
@@ -61,7 +63,7 @@ class Draws(NamedTuple):
 
 
 class SequenceState:
-    """One session's sequence state: the values that it was given, for currval and lastval."""
+    """One session's sequence state: the values that it has received, for currval and lastval."""
 
     __slots__ = ("current", "drawn", "last", "modes", "replayed", "spares", "user")
 
@@ -72,30 +74,30 @@ class SequenceState:
         self.last: int | None = None
         self.spares = Spares()
         self.drawn: list[tuple[Sequence, int]] | None = None
-        """The values that a statement which may be retried has drawn so far; None outside such a statement."""
+        """The values that a retryable statement has taken so far. None outside such a statement."""
         self.replayed: dict[int, list[tuple[Sequence, int]]] = {}
-        """By sequence, the values of a failed attempt that are to be drawn again. The next one is the last."""
+        """The values of a failed attempt that the retry reuses, by sequence. Each list is consumed from the end."""
 
     def begin_attempts(self) -> Draws:
-        """Record the values that are drawn until `end_attempts`."""
+        """Start recording the values that are taken, until `end_attempts`."""
         if self.drawn is None:
             self.drawn = []
         return Draws(len(self.drawn), dict(self.current), self.last)
 
     def replay(self, since: Draws) -> None:
-        """Have the values of a failed attempt drawn again. Requires: all that it has written is undone."""
+        """Queue the values of a failed attempt for reuse. Requires: all of the attempt's writes are undone."""
         drawn = self.drawn or []
         while len(drawn) > since.position:
             self.replayed.setdefault(drawn[-1][0].id, []).append(drawn.pop())
         self.current, self.last = dict(since.current), since.last
 
     def end_attempts(self) -> None:
-        """The outermost statement has ended. Values that it has not drawn again are lost, as after a rollback."""
+        """Stop recording when the outermost statement ends. Values not reused are lost, as after a rollback."""
         self.drawn = None
         self.replayed.clear()
 
     def take_replayed(self, sequence: Sequence) -> int | None:
-        """The next value that is to be drawn again, unless the sequence has been altered since."""
+        """The next value to reuse, or None if there is none or the sequence has been altered since."""
         waiting = self.replayed.get(sequence.id)
         return waiting.pop()[1] if waiting and waiting[-1][0] == sequence else None
 
@@ -120,11 +122,11 @@ class SequenceFunctions:
         self._user = state.user
 
     def defined(self, oid: int) -> Sequence:
-        """A sequence as it is defined now. Raises: 42P01."""
+        """A sequence's current definition. Raises: 42P01."""
         return defined(self._user, oid)
 
     def nextval(self, oid: int) -> int:
-        """The next value. Raises: 2200H when used up."""
+        """The next value. Raises: 2200H if the sequence is exhausted."""
         sequence = defined(self._user, oid)
         state = self._state
         if state.modes.reads_only and not sequence.temporary_session:
@@ -157,7 +159,7 @@ class SequenceFunctions:
         return last
 
     def setval(self, oid: int, value: int, called: bool) -> None:
-        """Set the position, at once and whatever becomes of the transaction. Raises: 22003."""
+        """Set the position. This takes effect immediately and is not rolled back. Raises: 22003."""
         sequence = defined(self._user, oid)
         state = self._state
         if state.modes.reads_only and not sequence.temporary_session:

@@ -1,12 +1,12 @@
-"""The catalog as one statement sees it: immutable, shared by every session of a database.
+"""Defines the catalog snapshot: an immutable view of the catalog, shared by all sessions of a database.
 
-A committed DDL makes a new snapshot with a higher `version`; a session's own uncommitted DDL is an overlay: the
-committed snapshot plus `changes`. No two snapshots with different contents ever have the same version in one
-process. A snapshot shares its maps with the one that it was made from (`SharedMap`), so a change costs by its size.
-Objects are listed in the order of their oids.
+Committed DDL produces a new snapshot with a higher `version`. A session's uncommitted DDL forms an overlay: the
+committed snapshot plus `changes`. Within a process, snapshots with different contents never have the same version. A
+snapshot shares its maps with its predecessor (`SharedMap`), so the cost of a change is proportional to its size.
+Objects are listed in oid order.
 
-Names resolve as in PostgreSQL: a session's temporary schema first (relations only), then pg_catalog, then the
-search path, unless the path names one of the two explicitly. Source: PostgreSQL 15, src/backend/catalog/namespace.c.
+Names resolve as in PostgreSQL: the session's temporary schema first (relations only), then pg_catalog, then the search
+path, unless the path names one of the two explicitly. Source: PostgreSQL 15, src/backend/catalog/namespace.c.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from shardforge.sql.pgdata import extension_of
 from shardforge.sql.types.registry import extension_type
 
 type Named[T] = Callable[[T], Iterable[object]]
-"""Finds the keys under which an object stands in an index."""
+"""Extracts the keys under which an object appears in a reverse index."""
 
 _versions = count(1)
 
@@ -68,13 +68,13 @@ MAPS: Final = (
     "_schemas",
 )
 SETS: Final = ("database", "extensions", "objects", "routines", "user_types")
-"""These attributes of a snapshot hold all its definitions. A change edits a copy of a map, and replaces a set."""
+"""The attributes that hold a snapshot's definitions. A change edits a copy of a map, and replaces a set."""
 
 PG_CATALOG: Final = 11
 PG_TOAST: Final = 99
 
 TEMPORARY_PREFIX: Final = "pg_temp_"
-"""A session's temporary schema is this and its process id; `session_path` puts it into the search path."""
+"""A session's temporary schema is named by this prefix and its pid. `session_path` adds it to the search path."""
 
 SYSTEM_SCHEMAS: Final = {
     "pg_catalog": PG_CATALOG,
@@ -120,16 +120,16 @@ class CatalogSnapshot:
         self.version = next(_versions)
         self.base_version = self.version
         self.definitions_version = self.version
-        """The version at the last DDL. New statistics leave it as it is."""
+        """The version at the last DDL. New statistics do not change it."""
         self.database = database
         self.changes: tuple[Change, ...] = ()
         """The session's own uncommitted changes, when this is an overlay."""
         self.statistics = DatabaseStatistics({}, {})
         self.virtual_by_version = virtual
         self.derived: dict[object, Any] = {}
-        """Caches that all snapshots which descend from this one share. Their users check what still holds."""
+        """Caches shared with all descendant snapshots. Their users must check that an entry is still valid."""
         self.written: dict[int, Table] = {}
-        """The descriptors that the guard of writes has accepted for this snapshot."""
+        """The descriptors that have passed the write guard's check for this snapshot."""
         self.extensions = Extensions(extensions)
         self.routines = RoutineIndex(routines)
         self.objects = NamedObjects(objects)
@@ -148,7 +148,7 @@ class CatalogSnapshot:
             self._add_schema(schema)
         for relation in relations.values():
             self._put_relation(relation.id, relation)
-        # Later snapshots only bring the parts up to date, so no statement has to make those of all objects.
+        # Build the parts now. Later snapshots update them incrementally, so no statement pays for a full build.
         self._parts: Parts | None = Parts(self._relations, self.user_types.by_id, None)
         self.derived[Parts] = self._parts
 
@@ -159,7 +159,7 @@ class CatalogSnapshot:
         changes = tuple(changes)
         copy = self._copy()
         copy._apply(changes)
-        again = {one.id for one in changes if one.kind == "extension"}  # a script changes it with each new member
+        again = {one.id for one in changes if one.kind == "extension"}  # rewritten for each new member
         copy.changes = (tuple(one for one in self.changes if one.id not in again) if again else self.changes) + changes
         return copy
 
@@ -190,7 +190,7 @@ class CatalogSnapshot:
         return copy
 
     def _apply(self, changes: Iterable[Change]) -> None:
-        """Edit copies of the maps. One that stays as it was is the same object again, which its readers can see."""
+        """Apply changes to copies of the maps. An unchanged map keeps its identity, which readers can test."""
         self.definitions_version = self.version
         before = {name: getattr(self, name) for name in MAPS}
         for name, known in before.items():
@@ -201,7 +201,7 @@ class CatalogSnapshot:
                 setattr(self, name, known)
 
     def _edit(self, changes: Iterable[Change]) -> None:
-        sets: dict[str, list[tuple[int, Any]]] = {}  # each of these is copied once, however many changes it has
+        sets: dict[str, list[tuple[int, Any]]] = {}  # batched, so that each set is copied only once
         for kind, database_id, oid, descriptor in changes:
             if kind == "role":
                 role = self._roles.discard(oid)
@@ -288,10 +288,10 @@ class CatalogSnapshot:
         return self.virtual_by_version.get(self.database.postgresql_version, {})
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
-        """The relation that a name means; 3F000 when the named schema does not exist."""
+        """Resolve a relation name. Raises: 3F000 if the named schema does not exist."""
         if schema is not None:
             return self.relation_in(self.schema_for_lookup(schema, search_path), name)
-        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # else it is searched at its place in the path
+        if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # otherwise it is searched in path order
             temporary = self._schema_names.get(search_path[0])
             if temporary is not None:
                 found = self._by_name.get((temporary.id, name))
@@ -310,7 +310,7 @@ class CatalogSnapshot:
         return None
 
     def table(self, schema: str | None, name: str, search_path: Sequence[str] = (), *, position: int = 0) -> Table:
-        """The stored table of that name. Raises: 42P01 when there is none, 42809 when it is something else."""
+        """Resolve a name to a stored table. Raises: 42P01 if it does not exist, 42809 if it is not a table."""
         found = self.relation(schema, name, search_path)
         if isinstance(found, Table):
             return found
@@ -325,7 +325,7 @@ class CatalogSnapshot:
         return found if found is not None else self.virtual.get((schema.name, name))
 
     def relation_by_id(self, oid: int) -> Relation | None:
-        """The relation with an oid; indexes and catalog tables included."""
+        """Look up a relation by oid, including indexes and system catalogs."""
         found = self._relations.get(oid) or self._indexes.get(oid)
         if found is not None:
             return found
@@ -335,7 +335,7 @@ class CatalogSnapshot:
         return None
 
     def table_by_id(self, oid: int) -> Table | None:
-        """The table with an oid."""
+        """Look up a table by oid."""
         found = self._relations.get(oid)
         return found if isinstance(found, Table) else None
 
@@ -344,11 +344,11 @@ class CatalogSnapshot:
         return self.statistics.of(table)
 
     def effects_of(self, _routine: Routine, /) -> int | None:
-        """The summary of a routine's effects. Only the catalog of a plan derives it, and records what it rests on."""
+        """A summary of a routine's effects. Only a plan's catalog computes it, and records its dependencies."""
         return None
 
     def sequence_by_id(self, oid: int) -> SequenceDescriptor | None:
-        """The sequence with an oid."""
+        """Look up a sequence by oid."""
         found = self._relations.get(oid)
         return found if isinstance(found, SequenceDescriptor) else None
 
@@ -357,7 +357,7 @@ class CatalogSnapshot:
         return next((one for one in self.parts.sequences.get((table_id, attnum), ()) if one.identity), None)
 
     def sequences_of(self, owner: StoredRelation) -> list[SequenceDescriptor]:
-        """The sequences that the columns of a relation own, the oldest first."""
+        """The sequences that the columns of a relation own, oldest first."""
         columns = () if isinstance(owner, SequenceDescriptor) else owner.columns
         found = [one for column in columns for one in self.parts.sequences.get((owner.id, column.id), ())]
         return sorted(found, key=lambda one: one.id)
@@ -376,7 +376,7 @@ class CatalogSnapshot:
         return iter([r for r in self.relations() if type(r) is Table])
 
     def queries(self) -> Iterator[tuple[View | Table, View]]:
-        """Views and materialized views, each with what depends on others: its query."""
+        """Each view and materialized view, paired with its query, which holds its dependencies."""
         for view in self.views():
             yield view, view
         for table in self.tables():
@@ -396,9 +396,9 @@ class CatalogSnapshot:
         return self._parts
 
     def referring(self, keys: Iterable[object], named: Named[StoredRelation]) -> list[StoredRelation]:
-        """The relations in which `named` finds one of the keys, the oldest first.
+        """The relations from which `named` extracts one of the keys, oldest first.
 
-        `named` must be a lasting function: its first call makes an index, which later snapshots take over.
+        `named` must be a long-lived function, because it is the cache key of an index that later snapshots reuse.
         """
         return self._referrers(named, self.relations_by_id).of(keys)
 
@@ -407,7 +407,7 @@ class CatalogSnapshot:
         return self._referrers(named, self.user_types.by_id).of(keys)
 
     def routines_referring(self, keys: Iterable[object], named: Named[Known]) -> list[Routine]:
-        """As `referring`, for the routines of users."""
+        """As `referring`, for user-defined routines."""
         found: list[Known] = self._referrers(named, self.routines.by_id).of(keys)
         return [known.routine for known in found if known.routine.id >= FIRST_USER_OID]
 
@@ -426,7 +426,7 @@ class CatalogSnapshot:
         return iter([r for r in self.relations() if type(r) is SequenceDescriptor])
 
     def relations_of_schema(self, schema_id: int) -> list[StoredRelation]:
-        """The stored relations of one schema, the oldest first."""
+        """The stored relations of one schema, oldest first."""
         return [self._relations[oid] for oid in members(self._in_schema, schema_id)]
 
     def schema_size(self, schema_id: int) -> int:
@@ -434,7 +434,7 @@ class CatalogSnapshot:
         return len(self._in_schema.get(schema_id, ()))
 
     def is_visible(self, relation: Relation, search_path: Sequence[str]) -> bool:
-        """Whether the relation's bare name means it."""
+        """Whether the relation's unqualified name resolves to it."""
         found = self.relation(None, relation.name, search_path)
         return found is not None and found.id == relation.id
 
@@ -447,7 +447,7 @@ class CatalogSnapshot:
     # ---- row types -------------------------------------------------------------------------------
 
     def row_type(self, oid: int) -> Table | View | CompositeType | None:
-        """A composite type, or the relation whose rows one describes."""
+        """The composite type with this oid, or the relation that has it as its row type."""
         own = self.user_types.get(oid) if is_composite(oid) else None
         if isinstance(own, CompositeType):
             return own
@@ -461,16 +461,16 @@ class CatalogSnapshot:
         return iter(self.user_types)
 
     def type_by_id(self, oid: int) -> UserType | None:
-        """The enum, domain or range type with an oid, or the one whose array or multirange has it."""
+        """Look up a user-defined type by its oid, or by the oid of its array or multirange type."""
         return self.user_types.get(oid)
 
     def has_type(self, oid: int) -> bool:
-        """Whether there is this type, this object of text search, or the extension with this object."""
+        """Whether the oid belongs to an existing type, named object, or object of an installed extension."""
         own = self.type_by_id(oid) or self.objects.get(oid) or self._row_types.get(oid & ~1)
         return own is not None or self.extensions.owner_of(oid) is not None
 
     def type_in(self, schema: Schema, name: str) -> UserType | None:
-        """The type that has a name in one schema, or whose array or multirange has it."""
+        """Look up a type in one schema by its name, or by the name of its array or multirange type."""
         return self.user_types.get(self.user_types.named(schema.id, name))
 
     def domains(self) -> Iterator[Domain]:
@@ -478,17 +478,17 @@ class CatalogSnapshot:
         return self.user_types.domains()
 
     def domain_by_id(self, oid: int) -> Domain | None:
-        """The domain with an oid, or the one whose array has it."""
+        """Look up a domain by its oid, or by the oid of its array type."""
         found = self.user_types.get(oid)
         return found if isinstance(found, Domain) else None
 
     def enum_by_id(self, oid: int) -> Enum | None:
-        """The enum with an oid, or the one whose array has it."""
+        """Look up an enum by its oid, or by the oid of its array type."""
         found = self.user_types.get(oid)
         return found if isinstance(found, Enum) else None
 
     def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
-        """The oid of the enum, domain, array over one, or row type that a name means; 0: none, or no such schema."""
+        """Resolve the name of an enum, domain, their array, or row type. Returns 0 if it or the schema is missing."""
         for entry in search_path if schema is None else (schema,):
             known = self.schema_by_name(real_schema_name(entry, search_path))
             if known is not None:
@@ -498,7 +498,7 @@ class CatalogSnapshot:
         return 0
 
     def sources(self, schemas: Iterable[str]) -> frozenset[str]:
-        """The extensions whose objects are in one of the schemas, `information_schema` among them."""
+        """The extensions installed in any of the schemas. `information_schema` counts as an extension."""
         found = [schema for name in schemas if (schema := self._schema_names.get(name)) is not None]
         inside = self.extensions.inside(schema.id for schema in found)
         return inside | {INFORMATION} if any(schema.name == INFORMATION for schema in found) else inside
@@ -518,26 +518,26 @@ class CatalogSnapshot:
     # ---- schemas, databases, roles ---------------------------------------------------------------
 
     def schema_by_name(self, name: str) -> Schema | None:
-        """The schema of that name."""
+        """Look up a schema by name."""
         return self._schema_names.get(name)
 
     def schema_for_lookup(self, name: str, search_path: Sequence[str] = ()) -> Schema:
-        """The schema of that name (pg_temp: the session's own), or PostgreSQL's 3F000."""
+        """Look up a schema by name. pg_temp means the session's temporary schema. Raises: 3F000."""
         schema = self.schema_by_name(real_schema_name(name, search_path))
         if schema is None:
             raise QueryError(f'schema "{name}" does not exist', "3F000")
         return schema
 
     def schema_by_id(self, oid: int) -> Schema | None:
-        """The schema with an oid."""
+        """Look up a schema by oid."""
         return self._schemas.get(oid)
 
     def schemas(self) -> Iterator[Schema]:
-        """Every schema, the system's included."""
+        """Every schema, including the system schemas."""
         return iter(self._schemas.values())
 
     def creation_schema(self, search_path: Sequence[str]) -> Schema:
-        """The schema for an unqualified CREATE: the first of the path that exists, else 3F000."""
+        """The schema for an unqualified CREATE: the first existing one in the path. Raises: 3F000."""
         for name in search_path:
             schema = self.schema_by_name(name)
             if schema is not None and not name.startswith(TEMPORARY_PREFIX):
@@ -554,9 +554,9 @@ class CatalogSnapshot:
         return list(dict.fromkeys([*(first if implicit else ()), *(name for name in names if name not in first)]))
 
     def session_path(self, search_path: Sequence[str], session_id: int) -> tuple[str, ...]:
-        """The path with the session's temporary schema, once it has one: before the entry `pg_temp`, or else first.
+        """The path with the session's temporary schema, if it exists, inserted before `pg_temp` or else first.
 
-        No other temporary schema is in it.
+        All other temporary schemas are removed.
         """
         own = f"{TEMPORARY_PREFIX}{session_id}"
         path = [name for name in search_path if not name.startswith(TEMPORARY_PREFIX)]
@@ -565,7 +565,7 @@ class CatalogSnapshot:
         return tuple(path)
 
     def database_named(self, name: str) -> Database | None:
-        """The database of that name."""
+        """Look up a database by name."""
         return next((d for d in self._databases.values() if d.name == name), None)
 
     def databases(self) -> Iterator[Database]:
@@ -573,11 +573,11 @@ class CatalogSnapshot:
         return iter(self._databases.values())
 
     def role_named(self, name: str) -> Role | None:
-        """The role of that name."""
+        """Look up a role by name."""
         return self._role_names.get(name)
 
     def role_by_id(self, oid: int) -> Role | None:
-        """The role with an oid."""
+        """Look up a role by oid."""
         return self._roles.get(oid)
 
     def roles(self) -> Iterator[Role]:
@@ -586,7 +586,7 @@ class CatalogSnapshot:
 
 
 def real_schema_name(name: str, search_path: Sequence[str]) -> str:
-    """The schema that a name stands for: `pg_temp` is the temporary schema in the session's path."""
+    """Resolve the alias `pg_temp` to the temporary schema in the session's path. Other names are unchanged."""
     if name != "pg_temp":
         return name
     return next((entry for entry in search_path if entry.startswith(TEMPORARY_PREFIX)), name)

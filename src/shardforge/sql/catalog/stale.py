@@ -1,8 +1,8 @@
-"""The catalog of a node that serves stale reads, as of the closed timestamp that it reads at.
+"""Provides the catalog for a node that serves stale reads, as of the closed timestamp at which it reads.
 
-The two move on together and without waiting (`follow`), so a statement that is bound to the current snapshot and
-allocates its timestamp without yielding reads with the schema of that timestamp. Snapshots are immutable: a transaction
-that stays at an older timestamp keeps the one of that time.
+The catalog and the timestamp advance together, without yielding (`follow`). A statement that binds to the current
+snapshot and allocates its timestamp without yielding therefore reads with the schema of that timestamp. Snapshots are
+immutable, so a transaction that stays at an older timestamp keeps the matching snapshot.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _named(store: StaleStore, kind: str, name: str) -> Descriptor | None:
 
 
 def _undamaged[T](shard: ShardReader, rows: Iterator[T]) -> Iterator[T]:
-    """The rows. Raises 57P03 where files are damaged, so that another node answers."""
+    """Yield the rows. Raises 57P03 on corrupt files, so that another node serves the read."""
     try:
         yield from rows
     except DamageError as error:
@@ -67,24 +67,24 @@ def _under(store: StaleStore, prefix: bytes, timestamp: Timestamp) -> list[bytes
 
 
 class StaleCatalog(CatalogStore):
-    """The catalog of a `StaleStore`, which tells it how far it is. It follows the catalog's log in the replicas."""
+    """The catalog of a `StaleStore`. It replays the catalog log from the replicas as the store's timestamp advances."""
 
     def __init__(self, store: StaleStore, virtual: VirtualTables) -> None:
-        """The catalog as of the store's timestamp, which is not 0."""
+        """Load the catalog as of the store's timestamp, which must not be 0."""
         super().__init__(store.coordinator, virtual)
         self._store = store
         self._unlogged: list[list[bytes]] = []
-        """The rows of roles and databases before the log's first entry."""
+        """The rows of roles and databases, tracked until the log has its first entry."""
         self.advance(store.timestamp)
         store.moved = self.advance
 
     def advance(self, timestamp: Timestamp) -> None:
-        """Be as of `timestamp` from now on; the same snapshots stay when nothing was changed until then."""
+        """Advance the catalog to `timestamp`. The snapshots are reused if nothing changed in between."""
         unbroken(self._advance, timestamp)
 
     def _advance(self, timestamp: Timestamp) -> None:
         position = journal.position_in(_row(self._store, journal.POSITION_KEY, timestamp))
-        # The first objects, and those that an early release lacks, are written without an entry (`bootstrap`).
+        # `bootstrap` writes the initial objects, and those that an early release lacks, without a log entry.
         kinds = () if position and self.position else ("database", "role")
         unlogged = [_under(self._store, codec.kind_prefix(kind), timestamp) for kind in kinds]
         revisions = self._entries(position, timestamp) if not kinds or unlogged == self._unlogged else None
@@ -96,7 +96,7 @@ class StaleCatalog(CatalogStore):
         self.position, self._unlogged = position, unlogged
 
     def _entries(self, last: int, timestamp: Timestamp) -> list[Revision] | None:
-        """The entries that are not installed. None if the log does not have them all, or has gone back by a repair."""
+        """The log entries not yet installed. None if some are missing from the log, or if a repair rewound it."""
         found: list[Revision] = []
         for position in range(self.position + 1, last + 1):
             revision = journal.entry_in(_row(self._store, journal.slot_key(position), timestamp), position)

@@ -1,6 +1,7 @@
-"""The statistics of a table, from a sample of its rows. The planner estimates by them.
+"""Defines table statistics, which are computed from a row sample and used for the planner's estimates.
 
-They are a row of the meta shard, beside the table's descriptor. `sql.statistics` makes and renews them.
+A table's statistics are a row of the meta shard, separate from its descriptor. `sql.statistics` computes and refreshes
+them.
 """
 
 from __future__ import annotations
@@ -17,37 +18,40 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.storage.rows.rowcodec import RowCodec
 
 BLOCK_BYTES: Final = 8192
-"""The unit in which PostgreSQL tells sizes."""
+"""The block size in which PostgreSQL reports sizes."""
 
 
 class ColumnStatistics(msgspec.Struct, frozen=True):
-    """The values of one column. Keys are those of `keys.key_encoder` for the column alone, ascending, NULLs last."""
+    """The value distribution of one column.
+
+    Keys use `keys.key_encoder` on that column alone, ascending, NULLs last.
+    """
 
     type_oid: int
     null_share: float
     distinct: float
-    """The number of different values in the whole table, without NULL."""
+    """The number of distinct non-NULL values in the whole table."""
     width: int
     """The mean size of a value in bytes."""
     common_keys: tuple[bytes, ...] = ()
     common_shares: tuple[float, ...] = ()
-    """The share of all rows that has each common value, the largest first."""
+    """The fraction of all rows that has each common value, largest first."""
     histogram_keys: tuple[bytes, ...] = ()
-    """Bounds that divide the other values into parts of one size."""
+    """The bounds of an equi-depth histogram of the remaining values."""
     common_values: tuple[bytes, ...] = ()
     histogram_values: tuple[bytes, ...] = ()
     """The values of those keys, for `pg_stats`. Each is stored as a row with this one column."""
 
 
 class IndexStatistics(msgspec.Struct, frozen=True):
-    """The entries of one index that is not inverted."""
+    """The statistics of one non-inverted index."""
 
     share: float
-    """The share of the table's rows that it holds: less than 1 for a partial index."""
+    """The fraction of the table's rows that it holds. Less than 1 for a partial index."""
     distinct: tuple[float, ...]
-    """The number of different values of its first column, of its first two columns, and so on. NULL is a value here."""
+    """The number of distinct values of each prefix of its columns. NULL counts as a value."""
     expressions: dict[int, ColumnStatistics] = {}
-    """The values of its expressions, by their place among its columns. Shares are of its entries."""
+    """The statistics of its expressions, by column position. Fractions are relative to the index's entries."""
 
 
 class TableStatistics(msgspec.Struct, frozen=True):
@@ -59,13 +63,13 @@ class TableStatistics(msgspec.Struct, frozen=True):
     indexes: dict[int, IndexStatistics]
     """By the index's oid."""
     storage_id: int = 0
-    """The table's storage that was sampled. TRUNCATE and rewrites give a table another one."""
+    """The id of the storage that was sampled. TRUNCATE and rewrites assign a new one."""
     analyzed_us: int = 0
     autoanalyzed_us: int = 0
-    """When ANALYZE and the background last stored the table's statistics, in microseconds since 1970; 0: never."""
+    """When manual and background ANALYZE last stored statistics, in microseconds since 1970, or 0 if never."""
 
     def fitted(self, table: Table) -> TableStatistics | None:
-        """The part that still describes a table after DDL; None: it has other rows now."""
+        """The subset that is still valid for a table after DDL, or None if the table has new storage."""
         if table.storage_id != self.storage_id:
             return None
         types = {column.id: column.type_oid for column in table.columns if not column.dropped}
@@ -88,17 +92,17 @@ class DatabaseStatistics:
         """The results of the session's own ANALYZE, by table."""
 
     def of(self, table: Table) -> TableStatistics | None:
-        """The statistics of a table, if it has some."""
+        """The statistics of a table, if it has any."""
         found = self._tables.get(table.id)
         return found if found is not None and found.storage_id == table.storage_id else None
 
     def rows_of(self, table: Table) -> float:
-        """The rows of a table by its statistics, or as an older release has counted them; -1: they are not known."""
+        """A table's row count from its statistics, or else from an older release's estimate. -1 if unknown."""
         found = self.of(table)
         return table.row_estimate if found is None else found.rows
 
     def blocks_of(self, table: Table) -> int:
-        """About how many blocks the values of a table would fill; 0 only if it is not known to have rows."""
+        """The estimated number of blocks that a table's values would fill. 0 only if it is not known to have rows."""
         found, rows = self.of(table), self.rows_of(table)
         width = 0 if found is None else sum(column.width for column in found.columns.values())
         return 0 if rows <= 0 else int(rows * width) // BLOCK_BYTES + 1
@@ -106,7 +110,7 @@ class DatabaseStatistics:
     def renewed(
         self, statistics: Mapping[int, TableStatistics], table_of: Callable[[int], Table | None], *, committed: bool
     ) -> DatabaseStatistics:
-        """These with new statistics of some tables, as far as they fit the tables."""
+        """Return a copy with new statistics for some tables, limited to what is valid for each table."""
         tables = shared(self._tables).copy()
         for oid, found in statistics.items():
             table = table_of(oid)
@@ -117,21 +121,21 @@ class DatabaseStatistics:
         return DatabaseStatistics(tables, self.uncommitted if committed else {**self.uncommitted, **statistics})
 
     def after_ddl(self, oid: int, table_of: Callable[[int], Table | None]) -> DatabaseStatistics:
-        """These without what no longer describes a relation that has changed or gone."""
+        """Return a copy without the statistics that a change or drop of a relation has invalidated."""
         found = self._tables.get(oid)
         if found is None or ((table := table_of(oid)) is not None and found.fitted(table) is found):
             return self
         return self.renewed({oid: found}, table_of, committed=True)
 
     def committed(self) -> DatabaseStatistics:
-        """These as everybody's."""
+        """The same statistics, marked as committed."""
         return DatabaseStatistics(self._tables, {}) if self.uncommitted else self
 
 
 type TablePlace = tuple[int, int]
 """The oids of a database and of a table in it."""
 type Renewals = Mapping[TablePlace, TableStatistics | None]
-"""New statistics of tables; None removes those of a table."""
+"""New statistics by table. A value of None removes the table's statistics."""
 
 STATISTICS_PREFIX: Final = meta_key("statistics")
 _encoder = msgspec.msgpack.Encoder()
@@ -149,10 +153,10 @@ def statistics_key(place: TablePlace) -> bytes:
 
 
 def encode_statistics(place: TablePlace, statistics: TableStatistics) -> bytes:
-    """The stored form of a table's statistics."""
+    """Encode a table's statistics."""
     return _encoder.encode((place, statistics))
 
 
 def decode_statistics(rows: Iterable[bytes]) -> dict[TablePlace, TableStatistics]:
-    """The statistics that stored rows hold."""
+    """Decode stored statistics rows."""
     return dict(map(_decoder.decode, rows))

@@ -1,14 +1,15 @@
-"""The catalog of the node: descriptors loaded at start, current snapshots, and what committed DDL does to them.
+"""Holds a node's catalog: loads the descriptors at startup, serves snapshots, and installs committed DDL.
 
-Descriptors are rows of the meta shard, written by each DDL inside the session's own transaction, so DDL commits or
-rolls back together with data. The life of a change:
+Descriptors are rows of the meta shard. DDL writes them in the session's own transaction, so it commits or rolls back
+together with the data. A change goes through three steps:
 
-    DDL         puts the new descriptor rows in its transaction and gives the session an overlay snapshot
-    commit      makes the rows durable, with an entry of the catalog's log (`sharing.journal`)
-    install     makes the entry the next committed snapshot of every database that it concerns, in each process
+    DDL         writes the new descriptor rows in its transaction, and gives the session an overlay snapshot
+    commit      makes the rows durable, together with an entry of the catalog log (`sharing.journal`)
+    install     applies the entry in each process, creating the next committed snapshot of every affected database
 
-Between a statement's start and end a session keeps one snapshot; `refresh` moves its overlay onto newer committed
-ones in between. Table locks (`locks`) keep a table's users and its DDL apart, so what `install` changes has no readers.
+A session keeps one snapshot for the duration of a statement. Between statements, `refresh` rebases its overlay onto the
+newest committed snapshot. Table locks (`locks`) keep DDL from running concurrently with a table's users, so the
+definitions that `install` changes have no readers.
 """
 
 from __future__ import annotations
@@ -81,36 +82,39 @@ class CatalogStore:
     ) -> None:
         self.coordinator = coordinator
         self.default_sharding = default_sharding
-        """sharding.strategy of the configuration: for tables that name none."""
+        """The configured sharding.strategy, used for tables that do not specify one."""
         self.locks = TableLocks()
         self.locks.waits = coordinator.waits
         self.sequences = SequenceStore(coordinator, self.locks)
         self.row_numbers = RowNumbers(coordinator)
         self.building: dict[bytes, Transaction] = {}
-        """Markers of storage that a DDL under way is filling: not to be removed before its transaction ends."""
+        """The purge markers of storage that running DDL is filling.
+
+        It must not be purged until the transaction ends.
+        """
         self.progress: dict[int, Progress] = {}
         """The progress of the statements that report it, by session."""
         self.purge_wanted = asyncio.Event()
-        """Set when a committed DDL left something for `purge`, or one under way may leave it."""
+        """Set when committed DDL has left data for `purge`, or when running DDL may leave some."""
         self.redefined: dict[int, int] = {}
-        """A timestamp for each table from which it is as it is now."""
+        """For each table, a timestamp since which its definition has not changed."""
         self.detached: dict[int, tuple[int, int]] = {}
-        """For each former partition, the table that it has left, and the timestamp of that."""
+        """For each detached partition, its former parent and the timestamp of the detach."""
         self.changed = Timestamp(0)
-        """A timestamp from which on the catalog is as it is now."""
+        """A timestamp since which the catalog has not changed."""
         self.past = PastCatalogs(self)
         self.unseen: dict[int, Timestamp] = {}
-        """The indexes and storages that uncommitted DDL has filled, each with a timestamp from which on it is seen."""
+        """The indexes and storage that uncommitted DDL has filled, each with a timestamp from which it is visible."""
         self.lost: Mapping[int, Iterable[str]] = {}
-        """Definitions that damaged files have taken, in words, by database; 0: the cluster's."""
+        """Descriptions of the definitions lost to file corruption, by database id. Cluster-wide ones are under 0."""
         self.position = 0
-        """The newest entry of the log that is installed."""
+        """The position of the newest installed log entry."""
         self.defined = 0
-        """The newest of them that may have changed more than statistics."""
+        """The position of the newest installed entry that may have changed more than statistics."""
         self.listeners: list[Callable[[Revision], None]] = []
-        """These get each entry once it is installed, whichever process has committed it."""
+        """Called with each entry after it is installed, whichever process committed it."""
         self.statistics: dict[TablePlace, TableStatistics] = {}
-        """The stored statistics, also of tables that have gone or have other rows by now."""
+        """All stored statistics, including those of tables that were since dropped or given new storage."""
         self._peers: PeerGroup | None = None
         self._publisher: Publisher | None = None
         self._loaded = asyncio.Event()
@@ -127,7 +131,7 @@ class CatalogStore:
     async def open(
         cls, store: Store, virtual: VirtualTables, *, default_sharding: str = "range", locale: str = ""
     ) -> CatalogStore:
-        """The catalog of a running transactional store, loaded; the first one is written into an empty store."""
+        """Load the catalog of a running transactional store. An empty store is bootstrapped first."""
         catalog = cls(store.coordinator, virtual, default_sharding=default_sharding)
         peers = catalog._peers = PeerGroup(store.membership, store.services.clock, catalog.catch_up)
         catalog._publisher = Publisher(catalog, peers)
@@ -137,7 +141,7 @@ class CatalogStore:
         return catalog
 
     async def _join(self, locale: str) -> None:
-        """Learn the locks first: a definition that is committed after the catalog was read has a note here then."""
+        """Fetch the locks before the catalog, so that DDL that commits after the load has a lock note here."""
         await Notes(self.locks, self.peers, self.reach).learn()
         if META_SHARD in self.coordinator.frozen:
             await self._load_what_is_left()
@@ -147,7 +151,7 @@ class CatalogStore:
         self._loaded.set()
 
     async def close(self) -> None:
-        """End the work in the background. The sessions have ended before."""
+        """Stop the background tasks. All sessions must have ended."""
         await self.peers.tasks.stop()
 
     @property
@@ -158,17 +162,17 @@ class CatalogStore:
 
     @property
     def publisher(self) -> Publisher:
-        """The way to commit definitions."""
+        """The publisher, through which DDL commits."""
         assert self._publisher is not None, "a stale catalog is not changed"
         return self._publisher
 
     async def _load(self) -> None:
-        """Read the whole catalog at one timestamp, at the start or after too many entries were missed."""
+        """Read the whole catalog at one timestamp, at startup or after missing too many log entries."""
         prefixes = journal.POSITION_KEY, STATISTICS_PREFIX, codec.CATALOG_PREFIX
         counter, statistics, rows = await stored_rows(self.coordinator, *prefixes)
         descriptors = await run_preemptible(_described, rows)
         times = await self._definition_times(descriptors)
-        logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # no role or grant has changed after it
+        logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # bounds the last role or grant change
         decoded = decode_statistics(row for _, row in statistics)
         position = journal.position_in(counter[0][1] if counter else None)
         if position >= self.position:
@@ -176,7 +180,7 @@ class CatalogStore:
             unbroken(self._install_whole, position, descriptors, times)
 
     def _install_whole(self, position: int, descriptors: list[Described], times: dict[int, int]) -> None:
-        """Replace all definitions with those at a position of the log. As in `install`, nobody may run meanwhile."""
+        """Replace all definitions with those at a log position. Like `install`, this must not yield."""
         before, self.position, self.defined = self._current, position, position
         self.changed = Timestamp(max([self.changed, *times.values()]))
         self.adopt(
@@ -195,7 +199,7 @@ class CatalogStore:
         self._tell(Revision(position, changes, dict(self.statistics), False, ()))
 
     async def _definition_times(self, descriptors: list[Described]) -> dict[int, int]:
-        """Stale readers may begin before this membership: any change of a descriptor then counts."""
+        """The time of each table's last descriptor change. Stale readers may predate this process, so all count."""
         tables = [(database, found.id) for _, database, found in descriptors if isinstance(found, Table)]
         times: dict[int, int] = {}
         for first in range(0, len(tables), _TIMES_A_TURN):
@@ -206,7 +210,7 @@ class CatalogStore:
         return times
 
     async def _load_what_is_left(self) -> None:
-        """Read a catalog that has lost definitions, without changing it."""
+        """Load the readable part of a catalog that has lost definitions, without writing to it."""
         rows, names = await stored_rows(self.coordinator, codec.CATALOG_PREFIX, codec.NAME_PREFIX)
         if not rows:
             raise StorageError(
@@ -219,25 +223,25 @@ class CatalogStore:
         self.adopt(found)
 
     def adopt(self, descriptors: list[Described]) -> None:
-        """Make these the current catalog."""
+        """Make these descriptors the current catalog."""
         self._current = snapshots_of(descriptors, self._virtual)
         self._use_statistics(dict(self.statistics))
 
     # ---- snapshots -------------------------------------------------------------------------------
 
     def current(self, database: str) -> CatalogSnapshot:
-        """The committed snapshot of the database of that name. Raises: 3D000 when there is none."""
+        """The committed snapshot of the named database. Raises: 3D000 if it does not exist."""
         found = self._by_name.get(database)
         if found is None:
             raise QueryError(f'database "{database}" does not exist', "3D000")
         return found
 
     def snapshot_of(self, database_id: int) -> CatalogSnapshot | None:
-        """The committed snapshot of the database with an oid."""
+        """The committed snapshot of a database, by oid."""
         return self._current.get(database_id)
 
     def estimated_rows(self, table: Table) -> float:
-        """The rows of a table of any database, by its committed statistics; -1: they are not known."""
+        """The row count of a table in any database, from its committed statistics. -1 if unknown."""
         return next((s.statistics.rows_of(table) for s in self._current.values() if s.table_by_id(table.id)), -1.0)
 
     def statistics_of(self, table: Table) -> TableStatistics | None:
@@ -249,30 +253,30 @@ class CatalogStore:
         return [snapshot.database for snapshot in self._current.values()]
 
     def tables_by(self, oid: int) -> list[Table]:
-        """The committed table with an oid, of each database that has one."""
+        """The committed table with this oid in each database that has one."""
         return [table for snapshot in self._current.values() if (table := snapshot.table_by_id(oid)) is not None]
 
     def database_named(self, name: str) -> Database | None:
-        """The database of that name, for a connection's start."""
+        """Look up a database by name, for connection startup."""
         found = self._by_name.get(name)
         return None if found is None else found.database
 
     def open_database(self) -> str:
-        """The name of a database for a session that may run in any: users may have dropped the first ones."""
+        """A database for a session that can run in any of them. The initial databases may have been dropped."""
         return min(self.databases(), key=lambda one: (one.template, one.closed, one.id)).name
 
     def of_roles(self) -> CatalogSnapshot:
-        """A committed snapshot in which to look for roles. All databases have the same."""
+        """A committed snapshot for looking up roles, which are the same in all databases."""
         return next(iter(self._current.values()))
 
     def role_named(self, name: str) -> Role | None:
-        """The role of that name, for a connection's start."""
+        """Look up a role by name, for connection startup."""
         for snapshot in self._current.values():
             return snapshot.role_named(name)
         return None
 
     def groups_of(self, name: str) -> frozenset[str]:
-        """The names of a role and of all that it is a member of, for the rules of logins."""
+        """The names of a role and of all roles that it belongs to, for matching authentication rules."""
         snapshot, role = next(iter(self._current.values()), None), self.role_named(name)
         if snapshot is None or role is None:
             return frozenset()
@@ -280,7 +284,7 @@ class CatalogStore:
         return frozenset(group.name for group in map(snapshot.role_by_id, groups) if group is not None)
 
     def is_protected(self, name: str) -> bool:
-        """Whether a role or the first superuser has a password. By default, only other roles are trusted."""
+        """Whether the role or the bootstrap superuser has a password. If so, the role is not trusted by default."""
         snapshot = next(iter(self._current.values()), None)
         roles = () if snapshot is None else (snapshot.role_named(name), snapshot.role_by_id(SUPERUSER))
         return any(role is not None and role.verifier is not None for role in roles)
@@ -292,9 +296,9 @@ class CatalogStore:
         return snapshot is not None and any(role.verifier for role in snapshot.roles())
 
     def refresh(self, snapshot: CatalogSnapshot) -> CatalogSnapshot:
-        """The session's view on top of the newest committed snapshot; the same object when that is unchanged.
+        """Rebase a session's snapshot onto the newest committed one. Returns the same object if that is unchanged.
 
-        Also undoes DDL: give it the snapshot from before.
+        To undo DDL, pass the snapshot from before it.
         """
         base = self._current.get(snapshot.database.id)
         if base is None or base.version == snapshot.base_version:
@@ -305,7 +309,7 @@ class CatalogStore:
         return base.with_statistics(analyzed, committed=False) if analyzed else base
 
     def is_temporary_here(self, found: Descriptor | None, catalog: CatalogSnapshot) -> bool:
-        """Whether an object of `catalog` is a temporary schema of a session of this process, or lies in one."""
+        """Whether an object is, or is inside, a temporary schema of one of this process's sessions."""
         if self._peers is None or found is None or isinstance(found, (Role, Database)):
             return False
         schema = found if isinstance(found, Schema) else catalog.schema_by_id(found.schema_id)
@@ -314,18 +318,18 @@ class CatalogStore:
     # ---- the log ---------------------------------------------------------------------------------
 
     def has_pending_ddl(self) -> bool:
-        """Whether definitions may be committed that are not installed here. If so, `catch_up` installs them."""
+        """Whether DDL may have committed that is not yet installed here. If so, `catch_up` installs it."""
         return self.locks.is_used(CATALOG)
 
     def is_in_force(self) -> bool:
-        """Whether the installed definitions are those of the newest rows.
+        """Whether the installed definitions are valid for the newest rows.
 
         They may not be while DDL is pending (rule R9), or if this process may have been declared dead (rule R8).
         """
         return not self.has_pending_ddl() and self.coordinator.holds_lease()
 
     async def catch_up(self) -> None:
-        """Install all that any process has committed before this call."""
+        """Install all DDL that any process committed before this call."""
         await self.reach(journal.position_in((await self.coordinator.newest(journal.POSITION_KEY))[1]))
 
     async def reach(self, position: int) -> None:
@@ -347,9 +351,9 @@ class CatalogStore:
             self.install(found[0], found[1])
 
     def install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
-        """Make the log's next entry everybody's in this process. `overlay` has its changes applied already.
+        """Make the next log entry visible to all sessions of this process. `overlay` already has its changes.
 
-        Nobody else runs meanwhile: whoever sees the new position relies on its definitions.
+        This runs without yielding, because code that sees the new position relies on its definitions.
         """
         if revision.position > self.position:
             unbroken(self._install, revision, timestamp, overlay)
@@ -379,7 +383,7 @@ class CatalogStore:
     def _use_statistics(self, renewals: Renewals) -> None:
         by_database: dict[int, dict[int, TableStatistics]] = {}
         for place, found in renewals.items():
-            if found is None:  # the snapshots have let go of them with their table
+            if found is None:  # the snapshots discarded them together with their table
                 self.statistics.pop(place, None)
             else:
                 self.statistics[place] = by_database.setdefault(place[0], {})[place[1]] = found
@@ -389,12 +393,13 @@ class CatalogStore:
         self._index_names()
 
     def _dated(self, revision: Revision, timestamp: Timestamp) -> list[Change]:
-        """The changes that give the tables of an entry the time of its commit."""
+        """Build the changes that stamp an entry's tables with its commit timestamp."""
         found, unseen = [], set(revision.unseen)
         dropped = {(one.kind, one.database_id, one.id) for one in revision.changes if one.descriptor is None}
         for change in {change.id: change for change in revision.changes if change.kind == "relation"}.values():
             if isinstance(table := change.descriptor, Table):
-                # A standby may drop a table and make another of its oid, whose rows no older snapshot can read.
+                # A standby may drop a table and create another with the same oid, whose rows no older snapshot can
+                # read.
                 is_new = (change.kind, change.database_id, change.id) in dropped
                 known = None if is_new else _table_in(self._current, change)
                 self._note_redefined(known, table, timestamp)
@@ -411,15 +416,15 @@ class CatalogStore:
             self.detached[table.id] = known.bound.parent, timestamp
 
     def note_unseen(self, oids: Iterable[int]) -> None:
-        """This process has just committed entries of indexes, or rows of storages: older snapshots do not see them.
+        """Record that this process has just committed index entries or rows that older snapshots cannot see.
 
-        The other processes learn it with the commit that changes their tables.
+        Other processes learn of them from the commit that changes their tables.
         """
         self.changed = max(self.changed, self.coordinator.oracle.last)
         self.unseen.update(dict.fromkeys(oids, self.changed))
 
     def filled_for(self, changes: Iterable[Change]) -> list[int]:
-        """Take the oids of `note_unseen` that belong to changed tables."""
+        """Remove and return the oids recorded by `note_unseen` that belong to the changed tables."""
         found: list[int] = []
         for change in changes:
             if isinstance(table := change.descriptor, Table):
@@ -466,21 +471,21 @@ class CatalogStore:
     # ---- oids ------------------------------------------------------------------------------------
 
     async def new_oid(self) -> int:
-        """An oid that no object has or will have; never rolled back."""
+        """Allocate a unique oid. The allocation is never rolled back."""
         while self._next_oid >= self._oid_limit:
             await self._reserve_oids()
         self._next_oid += 1
         return self._next_oid - 1
 
     def forget_reserved(self) -> None:
-        """Give up the oids, row numbers and values of sequences that this process has reserved."""
+        """Discard the oids, row numbers and sequence values that this process has reserved."""
         self._next_oid = self._oid_limit = 0
         for memory in (self.row_numbers.blocks, *self.sequences.memories()):
             memory.clear()
 
     async def _reserve_oids(self) -> None:
         first = await transact(self.coordinator, _take_oids)
-        if self._next_oid >= self._oid_limit:  # else another task filled it meanwhile
+        if self._next_oid >= self._oid_limit:  # otherwise another task has already refilled the batch
             self._next_oid, self._oid_limit = first, first + _OID_BATCH
 
 
@@ -490,7 +495,7 @@ def _described(rows: list[tuple[bytes, bytes]]) -> list[Described]:
 
 
 async def _take_oids(transaction: Transaction) -> int:
-    """The first of a batch of new oids."""
+    """Allocate a batch of oids, and return the first."""
     [held] = await transaction.lock([codec.OID_COUNTER], LockStrength.UPDATE, WaitPolicy.BLOCK)
     first = FIRST_USER_OID + 1 if held.value is None else codec.decode_int(held.value)
     transaction.put(codec.OID_COUNTER, codec.encode(first + _OID_BATCH))
@@ -498,7 +503,7 @@ async def _take_oids(transaction: Transaction) -> int:
 
 
 def _table_in(snapshots: dict[int, CatalogSnapshot], change: Change) -> Table | None:
-    """The table that a change is about."""
+    """The table that a change affects, as the given snapshots define it."""
     return snapshots[change.database_id].table_by_id(change.id) if change.database_id in snapshots else None
 
 

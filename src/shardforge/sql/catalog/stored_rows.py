@@ -25,7 +25,7 @@ async def stored_rows(coordinator: Coordinator, *prefixes: bytes) -> list[list[t
 
 
 def names_of(database_id: int, descriptor: Descriptor) -> list[bytes]:
-    """The name rows that an object holds."""
+    """The keys of the name rows that an object owns."""
     if isinstance(descriptor, Table):
         names = [descriptor.name, *(index.name for index in descriptor.indexes if index.name)]
         return [codec.name_key("relation", database_id, descriptor.schema_id, name) for name in names]
@@ -58,7 +58,7 @@ async def put_locked(transaction: Transaction, writes: Mapping[bytes, bytes | No
 
 
 async def write_changes(transaction: Transaction, changes: Iterable[Change]) -> None:
-    """Write new objects' descriptor and name rows; for changed ones see ddl.context, which compares names."""
+    """Write the descriptor and name rows of new objects. `ddl.context` writes changed ones, and compares names."""
     writes: dict[bytes, bytes | None] = {}
     for change in changes:
         assert change.descriptor is not None, "a new object has a descriptor"

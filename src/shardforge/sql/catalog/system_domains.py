@@ -14,7 +14,7 @@ INFORMATION_SCHEMA: Final = 13000
 
 
 def domain_oid(number: int) -> int:
-    """The oid here of the domain that has this oid in PostgreSQL. Users' domains are numbered in the same way."""
+    """Map a domain's PostgreSQL oid to its oid here. User-defined domains are numbered by the same formula."""
     return DOMAIN_OIDS.start + 2 * number
 
 

@@ -1,13 +1,16 @@
-"""Table locks: PostgreSQL's eight modes, held to the end of the transaction.
+"""Implements table locks: PostgreSQL's eight modes, held until the end of the transaction.
 
-They keep DDL and statements on the same table apart: a statement takes ACCESS SHARE or ROW EXCLUSIVE before it runs, a
-DDL takes what PostgreSQL's takes. Sets of modes are bits of a number, and a `LockQueue` indexes a table's holders, so
-that the common statement pays a few look-ups however many hold the table. Requests queue first come, first served; a
-request that the owner's ACCESS EXCLUSIVE covers is free. `LockWaits` finds deadlocks: a waiter in a cycle goes ahead
-of the queue if nobody holds what it wants, or else the youngest transaction gets 40P01.
+They synchronize DDL with other statements on the same table. A statement takes ACCESS SHARE or ROW EXCLUSIVE before it
+runs, and DDL takes the same mode as in PostgreSQL. Sets of modes are bitmasks, and a `LockQueue` indexes a table's
+holders, so a typical statement costs a few lookups regardless of the number of holders.
 
-The three weak modes do not conflict with one another, so they are taken in this process alone. The others are strong:
-every process has to grant them (`sharing.strong_locks`).
+Requests are queued in FIFO order, but an owner that holds ACCESS EXCLUSIVE gets any mode immediately. `LockWaits`
+detects deadlocks. A waiter in a cycle jumps the queue if it conflicts with no holder. Otherwise the youngest
+transaction fails with 40P01.
+
+The three weak modes do not conflict with one another, so they are acquired in this process only. The other modes are
+strong, and every process must grant them (`sharing.strong_locks`).
+
 Source: PostgreSQL 15, table 13.2; src/backend/storage/lmgr/lock.c.
 """
 
@@ -55,33 +58,33 @@ CONFLICTS: Final[dict[TableLockMode, frozenset[TableLockMode]]] = {
 
 
 def _bits(modes: Iterable[TableLockMode]) -> int:
-    """A set of modes as a number: bit n is the mode numbered n."""
+    """Convert a set of modes to a bitmask, in which bit n represents mode n."""
     return sum(1 << mode for mode in modes)
 
 
 _CONFLICT_BITS: Final = [0, *(_bits(CONFLICTS[mode]) for mode in TableLockMode)]
 """The conflicting modes of each mode, as bits."""
 _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
-"""The bit that covers all others."""
+"""The bit of ACCESS EXCLUSIVE, which covers all other modes."""
 STRONG: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
 """The modes that every process has to grant."""
 _AGAINST_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
 _OF_WRITERS: Final = _bits(mode for mode in TableLockMode if mode >= TableLockMode.ROW_EXCLUSIVE)
 CATALOG: Final = 0
-"""No object has this oid. A commit of definitions locks it in SHARE mode, to mark the catalog (rule R9)."""
+"""A pseudo-oid that no object has. Committing DDL locks it in SHARE mode to mark the catalog (rule R9)."""
 ANSWER_MS: Final = 100
-"""A shorter lock timeout leaves the other processes so long to grant a lock that is free in this one."""
+"""The minimum time that other processes get to grant a lock that is free here, even if lock_timeout is shorter."""
 
 OPTIONAL_BEGAN_US: Final = 1 << 62
-"""The age of an optional request. The youngest wait of a deadlock is its victim, and no transaction is this young."""
+"""The start time of an optional request. It is later than any transaction's, so the request loses every deadlock."""
 
 type Ticket = tuple[int, int]
-"""A request's place in the queues of all processes: a rank, below 0 if it goes ahead, and a timestamp."""
+"""A request's position in the queues of all processes: (rank, timestamp). A negative rank jumps the queue."""
 _TICKET: Final = attrgetter("ticket")
 
 
 def modes_of(bits: int) -> list[TableLockMode]:
-    """The modes of a set, weakest first."""
+    """The modes in a bitmask, weakest first."""
     return [mode for mode in TableLockMode if bits >> mode & 1]
 
 
@@ -93,29 +96,29 @@ class LockOwner:
     def __init__(self, name: object = None) -> None:
         self.name = name
         self.transaction: TxnId | None = None
-        """The transaction that holds them: how deadlocks over rows and tables together are found."""
+        """The owning transaction. Its id lets deadlock detection find cycles that span row and table locks."""
         self.began_us = 0
         self.held: dict[int, int] = {}
-        """The modes held of each table, as bits: see `modes_of`."""
+        """The bitmask of modes held on each table (see `modes_of`)."""
         self.waiting_for: Waiter | None = None
         self.noted = False
-        """Whether it stands for a transaction of another process."""
+        """Whether this owner represents a transaction of another process."""
         self.shared = False
-        """Whether the other processes have notes of its locks."""
+        """Whether the other processes have recorded its locks."""
         self.releasing: asyncio.Task[None] | None = None
-        """The task that makes them drop what it has given up."""
+        """The task that notifies the other processes of the locks that it has released."""
 
     def may_write(self, table: int) -> bool:
-        """Whether it holds a lock on the table that keeps out all DDL which changes how rows are written."""
+        """Whether it holds a lock on the table that blocks all DDL that changes how rows are written."""
         return self.held.get(table, 0) & _OF_WRITERS != 0
 
 
 def _nothing() -> None:
-    """No other process has the request in its queue."""
+    """The default `on_advance` callback, for a request that is queued in no other process."""
 
 
 class Waiter:
-    """A request in a table's queue. One with a ticket stays there when its turn has come, until `TableLocks.take`."""
+    """A request in a table's queue. One with a ticket stays queued, even when grantable, until `TableLocks.take`."""
 
     def __init__(
         self,
@@ -129,15 +132,15 @@ class Waiter:
     ) -> None:
         self.owner = owner
         self.began_us = began_us
-        """Its age in a deadlock: the start of its transaction, or `OPTIONAL_BEGAN_US`."""
+        """Its age for choosing a deadlock victim: its transaction's start time, or `OPTIONAL_BEGAN_US`."""
         self.table = table
         self.mode = mode
         self.ticket = ticket
         self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.outlasts = outlasts
-        """Whether it wants no lock, but awaits the end of the present holders. It then has a queue of its own."""
+        """Whether it only waits for the current holders to finish, without locking. It then has a private queue."""
         self.on_advance: Callable[[], None] = _nothing
-        """Called when it has got a better ticket to end a deadlock."""
+        """Called when it receives an earlier ticket to resolve a deadlock."""
         self.turn: asyncio.Future[None] | None = None
         """The future of `TableLocks.until_free`."""
         self.wait: Wait | None = None
@@ -148,13 +151,13 @@ class Waiter:
         return self.wait.request
 
     def fail(self, error: Exception) -> None:
-        """End the wait with an error, unless it is over."""
+        """Fail the wait with an error, unless it has already ended."""
         if not self.future.done():
             self.future.set_exception(error)
 
 
 class Everywhere(Protocol):
-    """The way to the table locks of all processes."""
+    """The interface for acquiring table locks in all processes."""
 
     async def acquire(
         self,
@@ -165,15 +168,15 @@ class Everywhere(Protocol):
         refusal: Exception | None,
         began_us: int,
     ) -> None:
-        """As `TableLocks.acquire_here`. The catalog then has all that earlier holders have committed."""
+        """As `TableLocks.acquire_here`. On return, the catalog includes all DDL that earlier holders committed."""
         ...
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
-        """Return when the present holders that conflict with `mode` have given the table up."""
+        """Wait until the current holders that conflict with `mode` have released the table."""
         ...
 
     def released(self, owner: LockOwner) -> None:
-        """Tell the other processes what a `shared` owner still holds."""
+        """Notify the other processes of the locks that a `shared` owner still holds."""
         ...
 
 
@@ -188,26 +191,26 @@ def _serve(state: LockQueue[LockOwner]) -> None:
 
 
 class TableLocks:
-    """Every table lock of the process."""
+    """The table lock manager of one process."""
 
     def __init__(self) -> None:
         self._tables: dict[int, LockQueue[LockOwner]] = {}
         self._ticketed: dict[int, list[Waiter]] = {}
-        """The waiters with tickets in each table's queue, in their order."""
+        """The waiters with tickets in each table's queue, in ticket order."""
         self._outlasting: dict[int, list[Waiter]] = {}
         self.exclusive = 0
-        """The number of tables locked in ACCESS EXCLUSIVE mode, which others may not even read."""
+        """The number of tables locked in ACCESS EXCLUSIVE mode, which blocks even readers."""
         self.waits = LockWaits()
-        """The catalog puts the node's own here, so that one graph has the waits for tables and rows."""
+        """The catalog replaces this with the node's instance, so that one graph has both table and row waits."""
         self.everywhere: Everywhere | None = None
-        """None for stale reads."""
+        """None in a catalog for stale reads."""
 
     def is_used(self, table: int) -> bool:
-        """Whether anybody holds or wants a lock on it."""
+        """Whether any owner holds or is waiting for a lock on the table."""
         return table in self._tables or table in self._outlasting
 
     def bars_writers(self, table: int) -> bool:
-        """Whether somebody holds a lock that keeps writers out."""
+        """Whether any owner holds a lock that blocks writers."""
         state = self._tables.get(table)
         return state is not None and state.granted & _AGAINST_WRITERS != 0
 
@@ -216,8 +219,8 @@ class TableLocks:
         return owner.held.get(table, 0) & (1 << mode | _ALL) != 0
 
     def try_acquire(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
-        """Take the lock in this process, if that needs no waiting."""
-        number: int = mode  # compiled code computes slowly with the members of an enumeration
+        """Acquire the lock in this process if that is possible without waiting."""
+        number: int = mode  # arithmetic on enum members is slow in compiled code
         held = owner.held.get(table, 0)
         if held & (1 << number | _ALL):
             return True
@@ -241,7 +244,7 @@ class TableLocks:
         return not owner.held.get(table, 0) & (1 << number | _ALL) and self.is_blocked(owner, table, mode)
 
     def grant(self, owner: LockOwner, table: int, mode: TableLockMode) -> None:
-        """Let the owner hold a lock, whoever else does."""
+        """Grant the lock unconditionally, without checking for conflicts."""
         state = self._tables.setdefault(table, LockQueue(_CONFLICT_BITS))
         if mode == TableLockMode.ACCESS_EXCLUSIVE and not state.granted & _ALL:
             self.exclusive += 1
@@ -254,11 +257,11 @@ class TableLocks:
         return state is not None and (state.is_held_against(owner, mode) or state.first_in_way(owner, mode) is not None)
 
     def is_awaited(self, owner: LockOwner, table: int) -> bool:
-        """Whether a waiter in this process conflicts with what the owner holds of a table."""
+        """Whether a waiter in this process conflicts with the owner's lock on a table."""
         return table in owner.held and self._tables[table].first_waiting_for(owner) is not None
 
     def holds_up_writers(self, owner: LockOwner) -> bool:
-        """Whether the owner keeps a request waiting behind which writers have to queue."""
+        """Whether the owner blocks a queued request that in turn blocks writers."""
         return any(
             self._tables[table].holds_against(owner, request.mode) and 1 << request.mode & _AGAINST_WRITERS != 0
             for table in owner.held
@@ -277,10 +280,11 @@ class TableLocks:
         private: bool = False,
         optional: bool = False,
     ) -> None:
-        """Take the lock, waiting for conflicting owners. `private`: no session of another process can use the object.
+        """Acquire the lock, waiting for conflicting owners.
 
-        An `optional` request is one that the caller can do without. It is the victim of any deadlock that it is in.
-        Raises: 55P03 with `nowait` or after `timeout_ms` (0: no limit); 40P01 when waiting would never end.
+        `private` means that no session of another process can use the object. An `optional` request is one that the
+        caller can do without, so it is the victim of any deadlock that it is part of. Raises: 55P03 with `nowait` or
+        after `timeout_ms` (0 means no limit); 40P01 on deadlock.
         """
         refusal = QueryError(f'could not obtain lock on relation "{name}"', "55P03") if nowait else None
         began_us = OPTIONAL_BEGAN_US if optional else owner.began_us
@@ -298,7 +302,7 @@ class TableLocks:
         refusal: Exception | None,
         began_us: int,
     ) -> None:
-        """As `acquire`, in this process alone. A `refusal` is raised instead of waiting."""
+        """As `acquire`, but in this process only. If `refusal` is given, it is raised instead of waiting."""
         if not self.try_acquire(owner, table, mode):
             if refusal is not None:
                 raise refusal
@@ -307,9 +311,9 @@ class TableLocks:
     async def outlast(
         self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, *, private: bool = False
     ) -> None:
-        """Return when the present holders that conflict with `mode` have given the table up.
+        """Wait until the current holders that conflict with `mode` have released the table.
 
-        Nobody waits behind this. Raises: as `acquire`.
+        This blocks no other request. Raises: as `acquire`.
         """
         if self.everywhere is None or private:
             await self.wait(Waiter(owner, table, mode, owner.began_us, outlasts=True), timeout_ms)
@@ -321,7 +325,7 @@ class TableLocks:
         timer = None
         try:
             self.enqueue(waiter)
-            if timeout_ms:  # a connection's flow is no task, which asyncio's timeouts need
+            if timeout_ms:  # asyncio's timeouts need a task, and a connection's flow is not one
                 seconds = max(timeout_ms, ANSWER_MS if self.is_free(waiter) else 0) / 1000
                 timer = asyncio.get_running_loop().call_later(seconds, waiter.fail, lock_timeout())
             await waiter.future
@@ -331,7 +335,7 @@ class TableLocks:
             self.dequeue(waiter)
 
     def enqueue(self, waiter: Waiter) -> None:
-        """Put a request into its queue. If it was granted before, it gives the lock back and has its place again."""
+        """Queue a request. If it was already granted, it releases the lock and returns to its queue position."""
         owner, table = waiter.owner, waiter.table
         state: LockQueue[LockOwner] = LockQueue(_CONFLICT_BITS)
         if not waiter.outlasts:
@@ -386,13 +390,13 @@ class TableLocks:
             self._wake(waiter.table)
 
     def is_free(self, waiter: Waiter) -> bool:
-        """Whether the turn of a queued request has come."""
+        """Whether a queued request can now be granted."""
         if waiter.owner.waiting_for is not waiter or waiter.future.done():
             return False
         return waiter.request().queue.is_free(waiter.request())
 
     async def until_free(self, waiter: Waiter, seconds: float) -> bool:
-        """As `is_free`, after waiting for it so long at most."""
+        """Wait up to `seconds` for a request to become grantable, and return `is_free`."""
         if not self.is_free(waiter):
             if waiter.turn is None or waiter.turn.done():
                 waiter.turn = asyncio.get_running_loop().create_future()
@@ -400,7 +404,7 @@ class TableLocks:
         return self.is_free(waiter)
 
     def take(self, waiter: Waiter) -> bool:
-        """Grant a request with a ticket, if its turn has come."""
+        """Grant a request with a ticket, if it is grantable."""
         if not self.is_free(waiter):
             return False
         self._admit(waiter)
@@ -414,7 +418,7 @@ class TableLocks:
             waiter.future.set_result(None)
 
     def advance(self, waiter: Waiter, ticket: Ticket) -> bool:
-        """Move a queued request to the place of another ticket, if that is a better one."""
+        """Move a queued request forward to the position of `ticket`, if that is earlier than its own."""
         if waiter.ticket is None or waiter.ticket <= ticket:
             return False
         waiter.ticket = ticket
@@ -434,7 +438,7 @@ class TableLocks:
         self._wake(waiter.table)
 
     def release_all(self, owner: LockOwner) -> None:
-        """Give up every lock of the owner: its transaction is over."""
+        """Release all of the owner's locks at the end of its transaction."""
         for table in owner.held:
             state = self._tables[table]
             self._release(table, state, owner)
@@ -448,7 +452,7 @@ class TableLocks:
             self.everywhere.released(owner)
 
     def release_since(self, owner: LockOwner, before: dict[int, int]) -> None:
-        """Give up what the owner has locked since it held what `before` says."""
+        """Release the locks that the owner has acquired since `before`, an earlier copy of its `held`."""
         given_up = 0
         for table, bits in list(owner.held.items()):
             given_up |= bits & ~before.get(table, 0)
@@ -457,7 +461,7 @@ class TableLocks:
             self.everywhere.released(owner)
 
     def release(self, owner: LockOwner, table: int, kept: int) -> None:
-        """Give up the owner's lock on a table in this process, but for the modes `kept`."""
+        """Release the owner's lock on a table in this process, except for the modes in `kept`."""
         held = owner.held.get(table, 0)
         kept &= held
         if held != kept:
@@ -491,12 +495,12 @@ class TableLocks:
         if waiter.ticket is None:
             self._remove(waiter)
             self._admit(waiter)
-            waiter.owner.waiting_for = None  # it resumes later, but waits for nobody any more
+            waiter.owner.waiting_for = None  # it resumes later, but is no longer blocked
         elif waiter.turn is not None and not waiter.turn.done():
             waiter.turn.set_result(None)
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
-        """(owner's name, table, mode, granted) of every lock and waiter but notes. Others may run between two."""
+        """Yield (owner's name, table, mode, granted) for all local locks and waiters. Safe to suspend between items."""
         for table in [one for one in dict.fromkeys([*self._tables, *self._outlasting]) if one > CATALOG]:
             found: list[tuple[LockOwner, TableLockMode, bool]] = []
             state = self._tables.get(table)

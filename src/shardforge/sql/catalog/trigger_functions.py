@@ -1,4 +1,4 @@
-"""PostgreSQL's own functions for triggers, and those of extensions, written in PL/pgSQL for the arguments of a trigger.
+"""Implements the trigger functions of PostgreSQL and of extensions, by generating PL/pgSQL for each trigger.
 
 Source: PostgreSQL 15, src/backend/utils/adt/tsvector_op.c (tsvector_update_trigger) and trigfuncs.c.
 """
@@ -28,11 +28,11 @@ _TRIGGER: Final = 2279
 
 
 def trigger_function(name: str, source: str = "") -> Routine | None:
-    """The function of that name."""
+    """Look up a built-in trigger function by name."""
     oid = _FUNCTIONS.get(name)
     if oid is None:
         return None
-    # Rows are compared as text, which must tell every two numbers apart.
+    # Rows are compared as text, so distinct floats must print differently.
     settings = (("extra_float_digits", "3"),) if oid == _SUPPRESSING else ()
     return Routine(oid, name, _PG_CATALOG, "plpgsql", source, result_type=_TRIGGER, settings=settings)
 
@@ -43,7 +43,7 @@ def function_name(trigger: Trigger) -> str | None:
 
 
 def function_for(trigger: Trigger, table: str) -> Routine | None:
-    """The function of a trigger on `table`, with the trigger's arguments in its text; None if it is not built in."""
+    """The function of a trigger on `table`, with the trigger's arguments inlined. None if it is not built in."""
     name = function_name(trigger)
     if name is None:
         return None
@@ -61,14 +61,14 @@ def function_for(trigger: Trigger, table: str) -> Routine | None:
 
 
 def _modified(trigger: Trigger, name: str, table: str) -> str:
-    """The body that notes in a column when a row was changed."""
+    """The body that stores the modification time in a column."""
     if len(trigger.arguments) != 1:
         raise QueryError(f"{name} ({table}): A single argument was expected", "39P01")
     return f"begin new.{quote_identifier(trigger.arguments[0])} := now(); return new; end"
 
 
 def _suppressing(trigger: Trigger, name: str) -> str:
-    """The body that keeps an UPDATE from writing a row that stays as it is."""
+    """The body that skips the UPDATE of an unchanged row."""
     unfit = "before update" if trigger.timing != "b" else "for each row"
     allowed = str(trigger.timing == "b" and trigger.row).lower()
     return f"""

@@ -1,6 +1,7 @@
-"""The names of types and routines, as a search path needs them.
+"""Formats the names of types and routines, schema-qualified where the search path requires it.
 
-Code without a catalog writes a user's type by its oid, as in `pg_catalog.enum_17`. `visible_types` puts the name there.
+Code without access to a catalog writes a user-defined type by oid, as in `pg_catalog.enum_17`. `visible_types` replaces
+that spelling by the type's name.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ TYPE_BY_OID: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d
 
 
 def user_type_name(found: UserType, catalog: CatalogSnapshot, search_path: Sequence[str], oid: int = 0) -> str:
-    """The type's name as SQL, with its schema when the bare name would not mean it.
+    """The type's SQL name, schema-qualified if the unqualified name would not resolve to it.
 
-    `oid`: that of its multirange type, to have its name.
+    To get the name of a range's multirange type, pass the multirange's `oid`.
     """
     oid = oid or found.id
     name = next(name for name, known in named_types(found) if known == oid)
@@ -58,7 +59,7 @@ def user_type_name(found: UserType, catalog: CatalogSnapshot, search_path: Seque
 
 
 def extension_name(oid: int, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str | None:
-    """The name of a type or function of an extension as SQL; None when the database has not got it."""
+    """The SQL name of an extension's type or function, or None if the extension is not installed."""
     owner = catalog.extensions.owner_of(oid)
     found = None if owner is None else find_type(oid) or pgdata.proc_by_oid(oid)
     if owner is None or found is None:
@@ -68,7 +69,7 @@ def extension_name(oid: int, catalog: CatalogSnapshot, search_path: Sequence[str
 
 
 def hidden_schema(extension: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str | None:
-    """The schema of an extension of the database, if the search path does not have it."""
+    """The schema of an installed extension if it is outside the search path, otherwise None."""
     owner = catalog.extensions.named(extension)
     if owner is None or extension in catalog.sources(search_path):
         return None
@@ -78,7 +79,7 @@ def hidden_schema(extension: str, catalog: CatalogSnapshot, search_path: Sequenc
 
 
 def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
-    """`text` with the names of the types that it has by their oids."""
+    """Replace the types that `text` spells by oid with their names."""
 
     def named(match: re.Match[str]) -> str:
         oid = int(match[1])
@@ -96,20 +97,20 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
 
 
 def declared_name(oid: int, typmod: int | None, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
-    """A type or a domain as messages name it."""
+    """The name of a type or domain, for messages."""
     if oid not in DOMAIN_OIDS:
         return visible_types(format_type(oid, typmod), catalog, search_path)
-    is_array = oid % 2  # the array over a domain has the next oid
+    is_array = oid % 2  # a domain's array type has the next oid
     return visible_types(f"{STORED_DOMAIN}{oid - is_array}{'[]' * is_array}", catalog, search_path)
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
-    """A cast as messages name it."""
+    """The name of a cast, for messages."""
     return f"cast from {' to '.join(visible_types(format_type(oid), catalog, search_path) for oid in ends)}"
 
 
 def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
-    """The routine's name as SQL, with its schema when another of these arguments comes first in the path."""
+    """The routine's SQL name, schema-qualified unless it is the first in the path with its signature."""
     wanted = signature(routine)
     for name in search_path:
         schema = catalog.schema_by_name(name)
@@ -124,14 +125,14 @@ def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequen
 
 
 def newer_name(name: str, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
-    """The name of a function of PostgreSQL 16 to 18 as SQL, with its schema if a routine in the path may hide it."""
+    """The SQL name of a function of PostgreSQL 16 to 18, schema-qualified if a routine in the path may shadow it."""
     schemas = {schema.id for entry in search_path if (schema := catalog.schema_by_name(entry)) is not None}
     hidden = any(other.schema_id in schemas for other, _ in catalog.routines.named(name))
     return quote_qualified("pg_catalog" if hidden else None, name)
 
 
 def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
-    """The domain and those that it is made of, the lowest first."""
+    """The domain and those that it is based on, starting with the innermost."""
     chain = [domain]
     while chain[0].parent:
         below = catalog.domain_by_id(chain[0].parent)
@@ -141,13 +142,13 @@ def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
 
 
 def domain_default(oid: int, catalog: CatalogSnapshot) -> str | None:
-    """A domain's default, for columns that have none of their own; None if it has none, and for an array."""
+    """A domain's default, for columns without their own. None if it has none, or if the oid is an array type."""
     domain = catalog.domain_by_id(oid) if oid in DOMAIN_OIDS and oid % 2 == 0 else None
     return None if domain is None else domain.default
 
 
 def type_below(oid: int) -> set[int]:
-    """The enum, range, domain or type of an extension that a type is or is made over, if any."""
+    """The user-defined or extension type that `oid` is or is derived from, as a set. Empty for built-in types."""
     if oid in DOMAIN_OIDS or oid in RANGE_OIDS or oid in RECORD_OIDS:
         return {base_of(oid)}
     if oid in pgdata.EXTENSION_OIDS:
@@ -157,7 +158,7 @@ def type_below(oid: int) -> set[int]:
 
 @contextmanager
 def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
-    """Errors from inside name enum types as people do."""
+    """Replace stored type spellings by type names in errors raised within the block."""
     try:
         yield
     except QueryError as error:
@@ -171,19 +172,19 @@ def has_stored_types(error: DatabaseError) -> bool:
 
 
 def name_types(error: DatabaseError, catalog: CatalogSnapshot, search_path: Sequence[str]) -> None:
-    """Replace the stored spellings in an error by the names that people know."""
+    """Replace the stored type spellings in an error by type names."""
     error.message = visible_types(error.message, catalog, search_path)
     error.detail = visible_types(error.detail, catalog, search_path)
     error.hint = visible_types(error.hint, catalog, search_path)
 
 
 def catalog_table_of(catalog: CatalogSnapshot, type_oid: int) -> VirtualTable | None:
-    """The catalog table whose row type has an oid, or the array over that."""
+    """The system catalog whose row type, or array of the row type, has this oid."""
     return next((one for one in catalog.virtual.values() if type_oid in (one.type_oid, one.array_type_oid)), None)
 
 
 def catalog_row_type(catalog: CatalogSnapshot, names: Sequence[str], search_path: Sequence[str], *, array: bool) -> int:
-    """The oid of the row type of the catalog table with this name, or of the array over it; 0 if there is none."""
+    """The oid of the named system catalog's row type, or of its array type. 0 if there is no such catalog."""
     table = catalog.relation(names[-2] if len(names) > 1 else None, names[-1], search_path)
     if not isinstance(table, VirtualTable):
         return 0

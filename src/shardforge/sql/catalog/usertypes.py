@@ -1,7 +1,7 @@
-"""The types that the users of one database have made: enums, domains, ranges and composite types, by oid and by name.
+"""Indexes the user-defined types of a database by oid and by name: enums, domains, ranges and composite types.
 
-The arrays over them, and the multirange types, have oids beside theirs (`storedtypes`) and descriptors of their own
-only as part of theirs.
+Array and multirange types have no descriptors of their own. They share their base type's descriptor, and have oids
+adjacent to its oid (`storedtypes`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
 
 def named_types(found: UserType) -> list[tuple[str, int]]:
-    """(name, oid) of the types that a descriptor stands for, but for arrays."""
+    """The (name, oid) of each type that a descriptor defines, excluding arrays."""
     names = [(found.name, found.id)]
     return [*names, (found.multirange, multirange_of(found.id))] if isinstance(found, RangeType) else names
 
@@ -33,7 +33,7 @@ _SYSTEM_NAMES: Final = {
 
 
 class UserTypes:
-    """An immutable set of types. The domains of information_schema are found in it, but not listed."""
+    """An immutable set of types. Lookups also find the domains of information_schema, but iteration omits them."""
 
     __slots__ = ("_by_id", "_committed", "_in_schema", "_named")
 
@@ -42,7 +42,7 @@ class UserTypes:
         self._named: SharedMap[tuple[int, str], int] = SharedMap()
         self._in_schema: Members = SharedMap()
         self._committed = self._by_id
-        """The types as others know them."""
+        """The committed types, which other transactions see."""
         for known in found:
             self._add(known)
 
@@ -56,7 +56,7 @@ class UserTypes:
         del self._by_id[known.id]
         move_member(self._in_schema, known.id, (known.schema_id,), ())
         for name, oid in named_types(known):
-            if self._named.get((known.schema_id, name)) == oid:  # else an earlier change gave the name to another
+            if self._named.get((known.schema_id, name)) == oid:  # otherwise an earlier change has reassigned the name
                 del self._named[known.schema_id, name]
 
     def __iter__(self) -> Iterator[UserType]:
@@ -68,16 +68,16 @@ class UserTypes:
         return shared(self._by_id)
 
     def of_schema(self, schema_id: int) -> list[UserType]:
-        """The types of one schema, the oldest first."""
+        """The types of one schema, oldest first."""
         return [self._by_id[oid] for oid in members(self._in_schema, schema_id)]
 
     def get(self, oid: int) -> UserType | None:
-        """The type with an oid, or the one that an array or multirange type belongs to."""
+        """Look up a type by its oid, or by the oid of its array or multirange type."""
         base = base_of(oid)
         return self._by_id.get(base) or _SYSTEM.get(base)
 
     def named(self, schema_id: int, name: str) -> int:
-        """The oid of the type of that name, arrays among them; 0 for none."""
+        """The oid of the named type, which may be an array type, or 0 if there is none."""
         found = self._named.get((schema_id, name)) or _SYSTEM_NAMES.get((schema_id, name), 0)
         if found or not name.startswith("_"):
             return found
@@ -88,18 +88,18 @@ class UserTypes:
         return 0
 
     def is_array_name(self, schema_id: int, name: str) -> bool:
-        """Whether an array type has the name, which it gives up for any type that is made with it."""
+        """Whether the name belongs to an array type. That type is renamed if a new type takes the name."""
         return self.named(schema_id, name) % 2 == 1
 
     def array_name(self, schema_id: int, of: str) -> str:
-        """The name of the array over a type: with as many underscores in front as make it unlike other types'."""
+        """The name of a type's array type: its name, prefixed with underscores until no other type has it."""
         name = f"_{of}".encode()[:63].decode(errors="ignore")
         while (schema_id, name) in self._named:
             name = f"_{name}".encode()[:63].decode(errors="ignore")
         return name
 
     def changed(self, changes: Iterable[tuple[int, UserType | None]]) -> UserTypes:
-        """The set with types put in, or taken out, by a transaction that has not committed yet."""
+        """Return a copy with uncommitted changes applied. A value of None removes the type."""
         made = UserTypes()
         made._by_id, made._named, made._committed = self._by_id.copy(), self._named.copy(), self._committed
         made._in_schema = self._in_schema.copy()
@@ -111,7 +111,7 @@ class UserTypes:
         return made
 
     def committed(self) -> UserTypes:
-        """The set as others know it from now on."""
+        """The same set, marked as committed."""
         if self._committed is self._by_id:
             return self
         made = UserTypes()
@@ -120,9 +120,9 @@ class UserTypes:
         return made
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:
-        """Whether values may have the label: every reader must know it, so it must be committed first.
+        """Whether values may use the label. Every reader must be able to decode it, so it must be committed first.
 
-        In a type that is new itself every label is: its columns are new too.
+        All labels of an uncommitted type are safe, because the columns of that type are uncommitted too.
         """
         known = self._committed.get(enum.id)
         return not isinstance(known, Enum) or any(label.id == other.id for other in known.labels)
@@ -132,6 +132,6 @@ class UserTypes:
         return (known for known in self if isinstance(known, Domain))
 
     def ranges(self) -> Iterator[RangeType]:
-        """Every range type, the oldest first. The highest bits of its oid name the type of its bounds."""
+        """Every range type, oldest first. The sort ignores the oid's highest bits, which encode the subtype."""
         found = [known for known in self if isinstance(known, RangeType)]
         return iter(sorted(found, key=lambda known: known.id % (1 << 25)))

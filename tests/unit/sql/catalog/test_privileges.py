@@ -106,7 +106,7 @@ async def test_roles_of_an_earlier_release_keep_their_rights(
                 await run(reader, "create table t (a int)")
                 await run(session_of(node), "alter role reader nosuperuser")
             assert (await failure(reader, "create table u (a int)")).sqlstate == "42501"
-        assert ("privileges are checked now" in capsys.readouterr().err) is (start == 0)
+        assert ("privileges are now checked" in capsys.readouterr().err) is (start == 0)
 
 
 async def test_rights_on_what_is_built_in_are_refused_by_name(session: Session) -> None:

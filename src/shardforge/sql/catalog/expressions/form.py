@@ -1,7 +1,7 @@
-"""The stored form of an expression: its text and its bindings, packed into one string.
+"""Defines the stored form of an expression: its text and its bindings, packed into one string.
 
-Like PostgreSQL's pg_node_tree, the string is opaque: tables copy it to their partitions, and pg_get_expr prints it.
-It is JSON, which is decoded only when the expression is used. Any other string has the `former` spelling.
+Like PostgreSQL's pg_node_tree, the string is opaque: tables copy it to their partitions, and pg_get_expr prints it. It
+is JSON, and is decoded only when the expression is used. Any other string is in the legacy format (`former`).
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.bindings import Bindings
 
 STORED_ROW: Final = "pg_row"
-"""A text has this name for its table, as in `pg_row.*`. So it fits a renamed table and a partition."""
+"""The name by which the text refers to its table, as in `pg_row.*`. It stays valid after a rename or in a partition."""
 OWN_ROW: Final = 1
-"""Bindings have this for the row type of that table. No type has this oid."""
+"""The placeholder oid that bindings use for that table's row type. No real type has it."""
 PART: Final = "part"
-"""The `value` of a reg* constant inside an array or a row. As in PostgreSQL, it makes no dependency."""
+"""The `value` of a reg* constant inside an array or a row. As in PostgreSQL, it creates no dependency."""
 WHOLE_ROW: Final = re.compile(rf"""E'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|\b({STORED_ROW})\.\*""", re.DOTALL)
-"""Matches a reference to the whole row in its group, and the quoted tokens that may look like one."""
+"""Captures a whole-row reference in group 1. It also matches quoted tokens, so that their contents are skipped."""
 
 
 class StoredExpression(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An expression over the bare names of its table's columns, or over `old` and `new`."""
+    """An expression over the unqualified column names of its table, or over `old` and `new`."""
 
     text: str
     bindings: Bindings
-    """Those without a name record what the text only implies: see `stored.expressions`."""
+    """Bindings without a name record objects that the text uses only implicitly (see `stored.expressions`)."""
     converted: bool = False
-    """Whether the text comes from the former spelling, and so has its implicit casts written out."""
+    """Whether the text was converted from the legacy format, and so has its implicit casts written out."""
     former_names: tuple[tuple[str, str], ...] = ()
-    """Each renamed column of the table, with the name by which the text selects it from a row of the table's type.
+    """Each renamed column, with the old name by which the text selects it from a value of the table's row type.
 
-    A partition, a child and a copy share the text under other column numbers, so these go by name.
+    These are keyed by name because partitions, children and copies share the text but have other column numbers.
     """
 
 
@@ -45,7 +45,7 @@ _decoder: Final = msgspec.json.Decoder(StoredExpression)
 
 
 def packed(expression: StoredExpression) -> str:
-    """The string for a descriptor."""
+    """Pack an expression into the string that a descriptor stores."""
     return msgspec.json.encode(expression).decode()
 
 
@@ -56,7 +56,7 @@ def has_bindings(stored: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def unpacked(stored: str) -> StoredExpression | None:
-    """The text and its bindings; None for the former spelling. Raises: 22P02 for a string that is neither."""
+    """Unpack an expression. Returns None for the legacy format. Raises: 22P02 if the string is invalid."""
     try:
         return _decoder.decode(stored) if has_bindings(stored) else None
     except msgspec.DecodeError as error:
@@ -75,12 +75,12 @@ def has_whole_row(stored: str) -> bool:
 
 
 def packed_list(expressions: Sequence[str]) -> str | None:
-    """Several expressions as one value of a catalog table, such as pg_index.indexprs. None for an empty list."""
+    """Pack several expressions into one system catalog value, such as pg_index.indexprs. None for an empty list."""
     return msgspec.json.encode(expressions).decode() if expressions else None
 
 
 def unpacked_list(value: str) -> list[str]:
-    """The expressions in a value of a catalog table. Raises: 22P02."""
+    """Unpack the expressions in a system catalog value. Raises: 22P02."""
     try:
         return msgspec.json.decode(value, type=list[str]) if value.startswith("[") else [value]
     except msgspec.DecodeError as error:

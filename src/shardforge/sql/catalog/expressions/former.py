@@ -1,6 +1,7 @@
-"""Reads the spelling in which releases up to 0.6.0 have stored expressions, with oids inside their text.
+"""Reads the legacy format of stored expressions, in which releases up to 0.6.0 embedded oids in the SQL text.
 
-Data directories and backups have it until `ddl.conversion` has run. Its bare names are built in.
+Data directories and backups contain this format until `ddl.conversion` has run. Unqualified names in it always refer to
+built-in objects.
 """
 
 from __future__ import annotations
@@ -30,16 +31,16 @@ from shardforge.sql.types.array import format_array, parse_array
 from shardforge.sql.types.registry import STORED_COMPOSITE, STORED_ENUM, STORED_RANGE, type_named
 
 STORED_FIELD: Final = re.compile(r"pg_catalog\.field_(\d+)_(\d+)_(\d+)_(-?\d+)")
-"""Matches a field's name: the composite type, and the field's place, type and modifier."""
+"""Matches a field name, which encodes the composite type and the field's position, type and modifier."""
 ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
-"""Matches the name of a user's function: its oid, and that of the call's result."""
+"""Matches the name of a user-defined function, which encodes its oid and the call's result type."""
 _FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
 _OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
 _NEWER: Final = re.compile(rf"{re.escape(STORED_NEWER)}(\d+)")
 _LABEL: Final = re.compile(r"(?<!')'([^']*)'::float8(\[\])?::" + re.escape(STORED_ENUM) + r"(\d+)")
 _REG_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(reg(?!role)[a-z]+)")
 _READ_AS_JSON: Final = ("json_array", "json_exists", "json_query", "json_value")
-"""A call of a user's function needs quotes around these names, or it could be read as SQL/JSON."""
+"""A user-defined function with one of these names must be quoted, or a call could parse as SQL/JSON."""
 _TYPES: Final = "|".join(map(re.escape, (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_EXTENSION)))
 _OIDS: Final = re.compile(
     r"(')(\d+)(?='::reg[a-z]+)"
@@ -47,13 +48,13 @@ _OIDS: Final = re.compile(
     rf"|({_TYPES})(\d+)"
     rf"|({re.escape(STORED_DOMAIN)}|{re.escape(STORED_ROUTINE)})(\d+_\d+)"
 )
-"""A prefix and the oids behind it: constants of the reg types, collations, types, and functions with their results."""
+"""Matches a prefix and the oids after it: reg* constants, collations, types, and functions with their result types."""
 _IN_ARRAY: Final = re.compile(r"(?<!')('(?:\[[-\d:\[\]]+=)?)(\{[-\d{},NUL]*\})(?='::reg(?!role)[a-z]+\[\])")
-"""The bounds and the elements of an array constant of a reg type."""
+"""Matches the bounds and the elements of an array constant of a reg type."""
 
 
 def stored_field(composite: int, place: int, type_oid: int, typmod: int) -> str:
-    """The name of a field."""
+    """The legacy spelling of a composite type's field."""
     return f"pg_catalog.field_{composite}_{place}_{type_oid}_{typmod}"
 
 
@@ -62,7 +63,7 @@ def _has_oids(text: str) -> bool:
 
 
 def spelled_names(text: str) -> Iterator[Binding]:
-    """The objects whose oids a text has, as its bindings would list them."""
+    """The bindings that correspond to the oids embedded in a text."""
     if not _has_oids(text):
         return
     yield from (Binding(Sort.FUNCTION, (), oid=int(match[1])) for match in ROUTINE.finditer(text))
@@ -75,7 +76,7 @@ def spelled_names(text: str) -> Iterator[Binding]:
 
 
 def renumbered_text(text: str, used: Callable[[int], int], mentioned: Callable[[int], int]) -> str:
-    """A text with other oids. Those that it only `mentioned` are the elements of arrays."""
+    """Replace the oids in a text. `mentioned` maps the elements of array constants, and `used` all other oids."""
 
     def changed(match: re.Match[str]) -> str:
         prefix, oids = (str(group) for group in match.groups() if group)
@@ -92,14 +93,14 @@ def renumbered_text(text: str, used: Callable[[int], int], mentioned: Callable[[
 
 
 def visible_row(text: str, table: Table) -> str:
-    """A text with the table's name in the references to its whole row."""
+    """Replace the placeholder in whole-row references by the table's name."""
     if STORED_ROW not in text:
         return text
     return WHOLE_ROW.sub(lambda found: f"{quote_identifier(table.name)}.*" if found[1] else found[0], text)
 
 
 def visible_names(text: str, catalog: CatalogSnapshot, search_path: Sequence[str], *, routines: bool = True) -> str:
-    """A text with names and labels instead of numbers. Without `routines`, users' functions keep their oids."""
+    """Replace oids and enum values by names and labels. Unless `routines` is set, user functions keep their oids."""
 
     def label(match: re.Match[str]) -> str:
         enum = catalog.enum_by_id(int(match[3]))
@@ -133,7 +134,7 @@ def visible_names(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     if "pg_catalog." not in text:
         return text
     text = _FIELD.sub(field, _OPERATOR.sub(operator, text))
-    if STORED_ENUM in text:  # the pattern is tried at every character
+    if STORED_ENUM in text:  # skip the regex, which is tried at every character
         text = _LABEL.sub(label, text)
     text = visible_types(_NEWER.sub(newer, text), catalog, search_path)
     return ROUTINE.sub(called, text) if routines else text

@@ -1,4 +1,4 @@
-"""The fields of descriptors that hold stored expressions."""
+"""Finds and replaces the stored expressions in a descriptor's fields."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 VALUE: Final = 1
-"""The column that stands for VALUE while a domain's check is bound."""
+"""The id of the column that represents VALUE while a domain's check is bound."""
 
 
 def value_table(type_oid: int, typmod: int) -> Table:
-    """A table whose only column is the value that a domain's rules speak of."""
+    """A one-column table that represents the value that a domain's constraints check."""
     column = Column(VALUE, "value", type_oid, typmod)
     return Table(0, "", 0, (column,), (), Sharding("hash"), ())  # type: ignore[arg-type]
 
 
 class Place(NamedTuple):
-    """What an expression can refer to, and what its value is for."""
+    """The context of a stored expression: the table that it can reference, and the type of its target."""
 
     table: Table | None = None
     type: int = 0
-    """The type of the column, domain or parameter that gets its value."""
+    """The type of the column, domain or parameter that receives its value."""
     of_trigger: bool = False
 
 
@@ -58,7 +58,7 @@ def expressions_of(descriptor: Descriptor) -> set[str]:
 
 
 def all_expressions_of(descriptor: object) -> set[str]:
-    """The same with the conditions of triggers and publications, and the expressions of statistics objects."""
+    """`expressions_of`, plus the conditions of triggers and publications and the expressions of statistics objects."""
     texts = expressions_of(descriptor) if isinstance(descriptor, Routine | Domain | Table | View) else set()
     if isinstance(descriptor, Table | View):
         texts.update(trigger.condition for trigger in descriptor.triggers if trigger.condition)
@@ -75,7 +75,7 @@ def needs_version_0_7(descriptor: object) -> bool:
 
 
 def with_expressions[D](descriptor: D, catalog: CatalogSnapshot, change: Changer) -> D:
-    """A descriptor with each of `all_expressions_of` it replaced."""
+    """Return the descriptor with `change` applied to each of its expressions (see `all_expressions_of`)."""
 
     def changed(part: Any, field: str, place: Place) -> Any:
         text = getattr(part, field)

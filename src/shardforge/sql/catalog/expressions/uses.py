@@ -1,4 +1,4 @@
-"""The objects that stored expressions use, by their bindings, and the types that descriptors depend on."""
+"""Derives the objects that stored expressions use from their bindings, and the types that descriptors depend on."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Used(NamedTuple):
     constants: frozenset[int]
 
 
-@lru_cache(maxsize=1 << 16)  # DROP asks it of every default
+@lru_cache(maxsize=1 << 16)  # DROP calls this for every default
 def _used(text: str) -> _Used:
     stored = unpacked(text)
     relations, routines, operators, objects, types, constants = (set[int]() for _ in _Used._fields)
@@ -61,52 +61,52 @@ _NONE: Final[frozenset[int]] = frozenset()
 
 
 def routines_named(text: str) -> frozenset[int]:
-    """The users' functions that an expression calls, also through operators and casts."""
+    """The user-defined functions that an expression calls, directly or through operators and casts."""
     return _used(text).routines
 
 
 def operators_named(text: str) -> frozenset[int]:
-    """The users' operators in an expression."""
+    """The user-defined operators in an expression."""
     return _used(text).operators
 
 
 def functions_of_operators(text: str) -> set[int]:
-    """The functions that those operators call, which may be built in."""
+    """The functions, possibly built in, that an expression's user-defined operators call."""
     stored = unpacked(text)
     names = () if stored is None else stored.bindings.names
     return {name.oid for name in names if name.sort is Sort.FUNCTION and not name.written}
 
 
 def relations_named(text: str) -> frozenset[int]:
-    """The relations that an expression names by regclass constants."""
+    """The relations that an expression references through regclass constants."""
     return _used(text).relations
 
 
 def objects_named(text: str) -> frozenset[int]:
-    """The users' collations and objects of text search in an expression."""
+    """The user-defined collations and text search objects in an expression."""
     return _used(text).objects
 
 
 def types_named(text: str) -> frozenset[int]:
-    """Those, the users' types, and the types and functions of extensions."""
+    """`objects_named`, plus the user-defined types and the types and functions of extensions."""
     return _used(text).types
 
 
 def oids_named(text: str) -> frozenset[int]:
-    """All objects of users and extensions that an expression depends on."""
+    """All user-defined and extension objects that an expression depends on."""
     used = _used(text)
     return used.types | used.routines | used.operators | used.constants
 
 
 @lru_cache(maxsize=4096)
 def needs_catalog(text: str) -> bool:
-    """Whether an expression has a user's function, operator, row type or domain. Its bindings tell all else."""
+    """Whether an expression uses a user-defined function, operator, row type or domain. If not, bindings suffice."""
     used = _used(text)
     return bool(used.routines or used.operators) or any(oid in RECORD_OIDS or oid in DOMAIN_OIDS for oid in used.types)
 
 
 def types_of_domain(domain: Domain) -> set[int]:
-    """The enums and domains that a domain is made of, or names in its rules."""
+    """The enums and domains that a domain is based on, or that its default and checks reference."""
     texts = [domain.default or "", *(check.expression for check in domain.checks)]
     return (
         type_below(domain.type_oid)
@@ -117,7 +117,7 @@ def types_of_domain(domain: Domain) -> set[int]:
 
 
 def types_below(found: UserType) -> set[int]:
-    """The types of users and extensions that a type is made of."""
+    """The user-defined and extension types that a type is built from."""
     if isinstance(found, Domain):
         return types_of_domain(found)
     columns = found.columns if isinstance(found, CompositeType) else ()
@@ -125,12 +125,12 @@ def types_below(found: UserType) -> set[int]:
 
 
 def _collation_below(kept: str) -> set[int]:
-    """The collation that somebody has made, if it is one."""
+    """The oid of a user-defined collation, as a set. Empty for a built-in one."""
     return {own_oid(kept)} - {0}
 
 
 def types_of(relation: Table | View) -> set[int]:
-    """The enums, domains, collations and types of extensions that a table or view has columns of, or names."""
+    """The enums, domains, collations and extension types that a relation uses in columns or expressions."""
     columns = [column for column in relation.columns if not column.dropped]
     oids = {column.type_oid for column in columns} | {column.domain for column in columns}
     collations = {column.collation for column in columns}
@@ -145,7 +145,7 @@ def types_of(relation: Table | View) -> set[int]:
 
 
 def row_types_of(relation: Table | View) -> set[int]:
-    """The row types of tables and views among `types_of` a relation. This is quick for one that has none."""
+    """The subset of `types_of` that are row types of tables and views. Fast for a relation that has none."""
     found = {column.type_oid for column in relation.columns if not column.dropped}
     query = relation.query if isinstance(relation, Table) else relation
     found.update(() if query is None else query.depends_on_types)

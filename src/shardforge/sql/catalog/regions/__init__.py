@@ -1,9 +1,9 @@
-"""Where an ordered index has the values that overlap, contain or lie within another one. PURE.
+"""Finds the keys of an ordered index whose values overlap, contain or lie within a given value. PURE.
 
-Such an operator and its other operand select a *region*: some `stretches` of one column's keys. `networks` and `ranges`
-know these stretches, and what the keys of a `grouped` column are made of. `IndexSpace` turns them into spans.
+Such an operator and its other operand select a *region*: a set of key ranges of one column, called `stretches`.
+`networks` and `ranges` compute these, and define the keys of a `grouped` column. `IndexSpace` converts them to spans.
 
-Invariant: a region has at least the values for which the operator holds. The scan checks the operator again.
+Invariant: a region contains at least all values that satisfy the operator. The scan rechecks the operator.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def has_regions(type_oid: int) -> bool:
 
 @cache
 def region_keys(type_oid: int, *, grouped: bool) -> RegionKeys | None:
-    """The keys of an index column of this type; None if they have no regions."""
+    """The key encoder for an index column of this type, or None if the type has no regions."""
     if type_oid in (oids.INET, oids.CIDR):
         return NetworkKeys(is_placed=grouped or type_oid == oids.CIDR)
     if subtype_of(type_oid) or (grouped and range_of(type_oid)):

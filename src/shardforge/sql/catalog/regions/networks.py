@@ -1,8 +1,9 @@
-"""The regions of inet and cidr. PURE.
+"""Computes the index regions of inet and cidr values. PURE.
 
-A value's bytes are its family, its network, the length of its mask and its address (`types.network`). So all that lies
-within a network is one stretch, and all that contains it has one stretch for each shorter mask.
-A grouped column has the same keys. But their bucket follows from the network alone, so each mask takes one seek.
+A value is encoded as its family, network, mask length and address (`types.network`). The values within a network
+therefore form one key range (stretch). The values that contain it form one range for each shorter mask.
+
+A grouped column has the same keys, but their bucket depends only on the network, so each mask needs one seek.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from shardforge.sql.catalog.regions.stretches import Relation, Stretch
 from shardforge.sql.types.network import Network, network_of
 
 _MASKS: Final = 33
-"""The planner expects IPv4."""
+"""The number of mask lengths in planner estimates, which assume IPv4."""
 
 
 class NetworkKeys:
-    """The keys of one index column. `is_placed`: the values with one network and mask share a bucket."""
+    """The keys of one network column. If `is_placed`, values with the same network and mask share a bucket."""
 
     is_in_order = True
     """Whether the keys sort as the values do."""
@@ -29,27 +30,27 @@ class NetworkKeys:
 
     @staticmethod
     def key(value: bytes) -> bytes:
-        """What a grouped column holds for a value."""
+        """The key that a grouped column stores for a value."""
         return value
 
     @staticmethod
     def group(key: bytes) -> bytes:
-        """The part of such a key that decides its bucket: all but the address."""
+        """The part of a key that determines its bucket: everything except the address."""
         return key[: len(key) // 2 + 1]
 
     def count(self, relation: Relation) -> tuple[int, int]:
-        """The expected number of stretches that have one bucket each, and of those that may have entries in all."""
+        """The expected numbers of stretches that lie in a single bucket, and of those that may span all buckets."""
         inside = int(relation in ("within", "strictly within", "overlaps"))
         masks = 0 if relation in ("within", "strictly within") else _MASKS
         return (masks, inside) if self._is_placed else (0, masks + inside)
 
     @staticmethod
     def is_narrow(relation: Relation) -> bool:
-        """Whether the stretches have few values for which the relation does not hold."""
+        """Whether the stretches contain few false positives."""
         return True
 
     def stretches(self, relation: Relation, operand: bytes) -> Iterator[Stretch]:
-        """The stretches that have all values in this relation to the operand."""
+        """The stretches that contain all values that are in this relation to the operand."""
         network = network_of(operand)
         if relation in ("contains", "strictly contains", "overlaps"):
             yield from self._around(network, network.length + (relation == "contains"))

@@ -1,14 +1,15 @@
-"""The regions of ranges and multiranges. PURE.
+"""Computes the index regions of ranges and multiranges. PURE.
 
-Keys order ranges by their lower bounds, so they cannot tell where the ranges begin that reach a value. A grouped column
-therefore keeps ranges by classes of widths, as `encoding.keys` does with shapes. In each class, all that reach a value
-begin no farther before it than the greatest width.
+Keys sort ranges by lower bound, which does not limit how early a range that reaches a given value can start. A grouped
+column therefore divides ranges into width classes, as `encoding.keys` does for shapes. Within a class, a range that
+reaches a value starts at most the class's maximum width before it.
 
     range         <class> <the range's key>
     multirange    <class> <the key of the range from its first to its last bound> <the multirange's key>
 
-The class decides the bucket, so each class takes one seek. The last class has the empty ranges, those that are wider
-than all others, and those over types without differences. A column that is not grouped is read as if it had only that.
+The class determines the bucket, so each class needs one seek. The last class holds the empty ranges, the ranges too
+wide for any other class, and those whose subtype has no subtraction. An ungrouped column is read as if it had only that
+class.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ _UP, _DOWN = (Context(40, way, MIN_EMIN, MAX_EMAX, traps=[]) for way in (ROUND_C
 
 
 class _Scale(NamedTuple):
-    """The arithmetic of one type of bounds."""
+    """The width arithmetic for one range subtype."""
 
     widths: tuple[Any, ...]
-    """The greatest width of each class but the last."""
+    """The maximum width of each class except the last."""
     width: Callable[[Any, Any], Any]
     """(lower, upper) -> their distance."""
     before: Callable[[Any, Any], Any]
-    """(value, width) -> a value before which no range of that width begins that reaches the value."""
+    """(value, width) -> a lower limit for the start of any range of that width that reaches the value."""
     least: Any = None
     """Minus infinity, if the type has it."""
 
@@ -73,11 +74,11 @@ _SCALES: Final = {
     "float8": _FLOATS,
     "numeric": _Scale(tuple(map(Decimal, _FRACTIONS)), _numeric_width, _DOWN.subtract, Decimal("-Infinity")),
 }
-"""FROZEN: the classes are stored. Those of timestamps reach from 33 milliseconds to 71 years."""
+"""FROZEN: the class numbers are stored in keys. The timestamp classes span 33 milliseconds to 71 years."""
 
 
 class _Reach(NamedTuple):
-    """What is known of the bounds of the ranges that are sought. None says nothing."""
+    """Limits on the bounds of the ranges being searched for. None means no limit."""
 
     starts_from: Any = None
     starts_until: Any = None
@@ -85,7 +86,7 @@ class _Reach(NamedTuple):
 
 
 def _reach(relation: Relation, lower: Any, upper: Any) -> _Reach:
-    """For an operand that is not empty. Each limit includes its value, whether the bounds do or not."""
+    """The limits for a non-empty operand. They are always inclusive, even if the operand's bounds are not."""
     if relation == "contains":
         return _Reach(None, upper if lower is None else lower, lower if upper is None else upper)
     return {
@@ -102,7 +103,7 @@ def _reach(relation: Relation, lower: Any, upper: Any) -> _Reach:
 
 
 class RangeKeys:
-    """The keys of one index column."""
+    """The keys of one range or multirange column."""
 
     def __init__(self, type_oid: int, *, grouped: bool) -> None:
         range_oid = range_of(type_oid) or type_oid
@@ -115,7 +116,7 @@ class RangeKeys:
         """Whether the keys sort as the values do."""
 
     def key(self, value: Any) -> bytes:
-        """What a grouped column holds for a value."""
+        """The key that a grouped column stores for a value."""
         if self._encode_all is None:
             return self._class_of(value) + self._bytes(value)
         whole = _whole_of(value)
@@ -123,28 +124,28 @@ class RangeKeys:
 
     @staticmethod
     def group(key: bytes) -> bytes:
-        """The part of such a key that decides its bucket: the class."""
+        """The part of a key that determines its bucket: the width class."""
         return key[:1]
 
     def count(self, relation: Relation) -> tuple[int, int]:
-        """The expected number of stretches that have one bucket each, and of those that may have entries in all."""
+        """The expected numbers of stretches that lie in a single bucket, and of those that may span all buckets."""
         return (0, 2) if self.is_in_order else (len(self._classes) + 1, 0)
 
     def is_narrow(self, relation: Relation) -> bool:
-        """Whether the stretches are expected to have a small share of all values."""
+        """Whether the stretches are expected to be selective."""
         if relation in ("overlaps", "adjacent", "contains", "has element"):
             return bool(self._widths)
         return relation == "within"
 
     def between(self, low: Range | None, high: Range | None) -> Iterator[Stretch]:
-        """For each class, the ranges from `low` to `high` inclusive. Each stretch is in the order of its ranges."""
+        """For each class, the stretch of ranges from `low` to `high` inclusive. Each stretch is sorted by range."""
         start = _FIRST if low is None else self._bytes(low)
         end = _LAST if high is None else prefix_end(self._bytes(high))
         for head in self._classes:
             yield from _in_class(head, start, end)
 
     def stretches(self, relation: Relation, operand: Any) -> Iterator[Stretch]:
-        """The stretches that have all values in this relation to a range, a multirange or an element."""
+        """The stretches that contain all values that are in this relation to a range, multirange or element."""
         if relation == "has element":
             yield from self._reached(_Reach(None, operand, operand))
             return
@@ -167,7 +168,7 @@ class RangeKeys:
             earliest = None if ends_from is None or scale is None else scale.before(ends_from, width)
             yield from _in_class(head, start if earliest is None else self._least_with(earliest, earliest), end)
         if ends_from is not None:
-            # Ranges with one lower bound are in the order of their upper ones. That helps where many have the same.
+            # Ranges with equal lower bounds sort by upper bound. Exploit that for the case that many share one.
             start = self._least_with(None, ends_from)
             if scale is not None and scale.least is not None:
                 yield from _in_class(self._classes[-1], start, min(end, self._least_with(scale.least, scale.least)))
@@ -175,11 +176,11 @@ class RangeKeys:
         yield from _in_class(self._classes[-1], start, end)
 
     def _least_with(self, lower: Any, upper: Any) -> bytes:
-        """The least key that a range with these bounds can have."""
+        """The lowest key that a range with these bounds can have."""
         return self._bytes(Range(LOWER_INF if lower is None else LOWER_INC, lower, upper))
 
     def _bytes(self, value: Range) -> bytes:
-        return self._encode((value,))[1:]  # without the marker of a value
+        return self._encode((value,))[1:]  # strip the not-NULL marker
 
     def _class_of(self, value: Range) -> bytes:
         if self._scale is None or value.lower is None or value.upper is None:

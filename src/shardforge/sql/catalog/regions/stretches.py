@@ -1,4 +1,4 @@
-"""Stretches of one column's keys, and the operators that select them. PURE."""
+"""Defines a stretch, which is a range of one column's encoded values, and the operators that select one. PURE."""
 
 from __future__ import annotations
 
@@ -26,31 +26,31 @@ type Relation = Literal[
     "starts no earlier",
     "same row",
 ]
-"""What an operator says of the indexed value, in relation to the other operand. "same row" is the `=` of ctid."""
+"""How an operator relates the indexed value to the other operand. "same row" is the `=` of ctid."""
 
 _COMPLEMENT: Final = bytes(255 - byte for byte in range(256))
 
 
 class Stretch(NamedTuple):
-    """The values whose bytes are at least `start`, and less than `end`."""
+    """The values whose encoding is at least `start` and less than `end`."""
 
     start: bytes
     end: bytes
     placed_as: bytes | None = None
-    """The bytes of a value that lies in the same bucket as all of these, if there is one."""
+    """The encoding of a value in the same bucket as all of these, or None if they may span buckets."""
 
     def behind(self, head: bytes, *, is_bytea: bool, descending: bool) -> Bounds:
-        """The span of the keys that have such a value behind `head`."""
+        """The span of the keys in which `head` is followed by a value in this stretch."""
         start, end = self.start, self.end
         if is_bytea:
-            start, end = bytea_payload(start)[:-2], bytea_payload(end)[:-2]  # without the end of the bytea
+            start, end = bytea_payload(start)[:-2], bytea_payload(end)[:-2]  # strip the bytea's terminator
         if descending:
             return prefix_end(head + end.translate(_COMPLEMENT)), prefix_end(head + start.translate(_COMPLEMENT))
         return head + start, head + end
 
 
 def united(spans: Iterable[Bounds]) -> list[Bounds]:
-    """The spans in order, and those that overlap as one. So a scan of them reads no key twice."""
+    """Sort the spans and merge those that overlap, so that a scan reads no key twice."""
     found: list[Bounds] = []
     for start, end in in_order(list(spans)):
         yield_point()

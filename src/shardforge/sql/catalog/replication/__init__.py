@@ -1,1 +1,1 @@
-"""What logical replication stores: publications, subscriptions, slots, and how far each subscription is."""
+"""The stored state of logical replication: publications, subscriptions, slots, and each subscription's progress."""

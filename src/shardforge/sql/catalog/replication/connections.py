@@ -1,4 +1,4 @@
-"""The settings of a session that copies from another server."""
+"""Defines the settings for a session that copies data from another server."""
 
 from typing import Final
 
@@ -9,7 +9,7 @@ UNHINDERED: Final = """
     SELECT pg_catalog.set_config(name, '0', false)
     FROM (VALUES ('idle_session_timeout'), ('transaction_timeout')) t (name)
     WHERE pg_catalog.current_setting(name, true) <> '0'"""
-"""Overrides the defaults that were meant for the application, as far as the server has them.
+"""Overrides the defaults that were meant for the application, skipping settings that the server lacks.
 
-So no limit ends a long copy, and a policy cannot silently hide rows from it.
+No timeout can then abort a long copy, and no row security policy can silently hide rows from it.
 """

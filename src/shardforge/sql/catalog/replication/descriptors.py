@@ -1,4 +1,4 @@
-"""The descriptors of publications and subscriptions. Both belong to a database, and to none of its schemas."""
+"""Defines the descriptors of publications and subscriptions. Both belong to a database, but not to a schema."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ ACTIONS: Final = ("insert", "update", "delete", "truncate")
 
 
 class PublishedTable(msgspec.Struct, frozen=True):
-    """A table that a publication names."""
+    """A table that is listed in a publication."""
 
     oid: int
     table: int
     columns: tuple[int, ...] = ()
-    """The column list; (): all columns."""
+    """The column list. Empty means all columns."""
     condition: str | None = None
     """The row filter, as stored text over the table's columns."""
     condition_columns: tuple[int, ...] = ()
 
 
 class PublishedSchema(msgspec.Struct, frozen=True):
-    """A schema that a publication names."""
+    """A schema that is listed in a publication."""
 
     oid: int
     schema: int
@@ -46,12 +46,12 @@ class Publication(msgspec.Struct, frozen=True):
 
 
 class Subscription(msgspec.Struct, frozen=True):
-    """The order to apply the changes that another server publishes."""
+    """A subscription, which applies the changes that another server publishes."""
 
     id: int
     name: str
     connection: str
-    """The connection string, which may have a password. Nothing shows it."""
+    """The connection string. It may contain a password, so it is never displayed."""
     shown_connection: str
     publications: tuple[str, ...]
     slot: str | None
@@ -61,9 +61,9 @@ class Subscription(msgspec.Struct, frozen=True):
     binary: bool = False
     streaming: bool = False
     synchronous_commit: str = "off"
-    """These three are only noted, for dumps."""
+    """`binary`, `streaming` and `synchronous_commit` have no effect, and are stored only for dumps."""
     skip: int = 0
-    """The position of the commit of a transaction that is to be left out."""
+    """The commit position of a transaction to skip."""
     owner: int = 10
     version: int = 1
     comment: str | None = None

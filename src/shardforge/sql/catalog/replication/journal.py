@@ -1,16 +1,17 @@
-"""What a transaction has done to published rows, where their versions before and after it cannot tell that. PURE.
+"""Journals the changes to published rows that cannot be derived from the rows' versions. PURE.
 
-A *step* is a change of a row that the transaction has written before, or an update of a row's key or unique values.
-So the versions tell at most the first change of each key, and the steps tell all later ones, in their order.
-The journal also has the messages of pg_logical_emit_message. Every change behind one is a *late* step.
+Row versions show only the state before and after a transaction. The journal adds a *step* for each change to a row that
+the transaction has already written, and for each update of a row's key or unique values. The versions thus describe at
+most the first change of each key, and the steps describe all later ones in order.
 
-DDL that takes a storage from a published table leaves an entry too. In a storage that the transaction has rewritten or
-published, every change is a step.
+The journal also holds the messages of pg_logical_emit_message. Every change after such a message is a *late* step. DDL
+that replaces or removes the storage of a published table also writes an entry. In storage that the transaction has
+rewritten or published, every change is a step.
 
     h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of an entry>
 
-An entry is stored in the *keys* of deletions. These commit and roll back with the rows, and reach a feed as hints. No
-reader of rows sees them, and they are collected as any other deletion is when no slot needs them.
+An entry is stored in the *keys* of tombstones. These commit and roll back with the rows, and reach a feed as hints. Row
+readers never see them, and they are garbage-collected like other tombstones once no slot needs them.
 """
 
 from __future__ import annotations
@@ -27,14 +28,18 @@ from shardforge.ids import TxnId
 from shardforge.scheduler import sliced
 
 PIECE_BYTES: Final = 1000
-"""Keys are expected to be short, and a row may have megabytes."""
+"""Entries are split into pieces of this size, because keys must stay short and a row can be megabytes long."""
 _PLACE: Final = struct.Struct(">QQI?")
 _PREFIX_BYTES: Final = len(journal_prefix(0, 0))
 _PIECE_AT: Final = _PREFIX_BYTES + _PLACE.size
 
 
 class Part(IntEnum):
-    """Rows that one statement lets exchange unique values have no order. One of them leaves first, and arrives last."""
+    """Which part of an update a step represents.
+
+    If one statement swaps unique values between rows, no order of the updates is valid. One row's update is therefore
+    split: its old version leaves first, and its new version arrives last.
+    """
 
     WHOLE = 0
     LEAVES = 1
@@ -42,21 +47,21 @@ class Part(IntEnum):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """An insert, an update or a delete, with the rows as they are stored."""
+    """An insert, update or delete, with the rows in their stored encoding."""
 
     storage: int
-    """The number of its table in keys. TRUNCATE and rewrites give a table another."""
+    """The table's storage number. TRUNCATE and rewrites assign a new one."""
     old: bytes | None
     new: bytes | None
     rewrites: bool
     """Whether the transaction has written the old row itself."""
     part: Part = Part.WHOLE
     late: bool = False
-    """Whether the transaction has emitted a message before."""
+    """Whether the transaction emitted a message before this step."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A call of pg_logical_emit_message. One that is not transactional is committed alone."""
+    """A call of pg_logical_emit_message. A non-transactional message is committed on its own."""
 
     prefix: str
     content: bytes
@@ -64,29 +69,29 @@ class Message(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Cause(IntEnum):
-    """Why a table has lost its storage."""
+    """The reason for a table's `Replaced` entry."""
 
     REWRITE = 0
     TRUNCATE = 1
     LOAD = 2
     DROP = 3
     UNPUBLISH = 4
-    """It keeps the storage, but was dropped from a publication before any of its rows was changed."""
+    """The table keeps its storage, but was dropped from a publication before any of its rows changed."""
     MOVE = 5
-    """The same by DETACH PARTITION or SET SCHEMA. If it comes back, subscribers need its changes of the meantime."""
+    """Like UNPUBLISH, by DETACH PARTITION or SET SCHEMA. If the table returns, subscribers need the interim changes."""
 
 
 class Replaced(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A statement that has taken the storages of some tables. It is written from version 0.7 on."""
+    """A statement that replaced or removed the storage of some tables. Written since cluster version 0.7."""
 
     tables: dict[int, Cause]
     definitions: int
-    """The `Definition`s up to this number make the catalog before it, or for UNPUBLISH and MOVE that after it."""
+    """The `Definition`s up to this number give the catalog before the statement (after it, for UNPUBLISH and MOVE)."""
     restarts_identity: bool
 
 
 class Definition(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """One of the transaction's changes of the catalog. These are written at the commit, as far as they are needed."""
+    """One of the transaction's catalog changes. Those that decoding needs are written at commit."""
 
     number: int
     kind: str
@@ -96,13 +101,13 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Renamed(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The names that a table had when the transaction changed its rows. It is written from version 0.7 on."""
+    """The names that a table had when the transaction changed its rows. Written since cluster version 0.7."""
 
     table: int
     schema: str
     name: str
     columns: dict[int, str] = {}
-    """Those of its renamed columns, by their numbers."""
+    """The names of its renamed columns, by attnum."""
 
 
 Entry = Step | Message | Replaced | Definition | Renamed
@@ -111,23 +116,23 @@ _decode: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 def spans(database: int) -> list[tuple[bytes, bytes]]:
-    """Where the entries of a database are."""
+    """The key spans of a database's journal entries."""
     prefixes = [journal_prefix(bucket, database) for bucket in range(BUCKETS)]
     return [(prefix, prefix_end(prefix)) for prefix in prefixes]
 
 
 def is_piece(database: int, key: bytes) -> bool:
-    """Whether a key is in those spans."""
+    """Whether a key is in the database's journal `spans`."""
     return key[:1] == b"h" and key[3:_PREFIX_BYTES] == journal_prefix(0, database)[3:]
 
 
 def writer_of(key: bytes) -> int:
-    """The transaction that has written a piece."""
+    """The id of the transaction that wrote a piece."""
     return int(_PLACE.unpack_from(key, _PREFIX_BYTES)[0])
 
 
 def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> Iterator[bytes]:
-    """The keys of some entries. They sort in the order of the entries, and behind those of the earlier batches."""
+    """Encode entries as keys. The keys sort in entry order, after those of earlier batches."""
     prefix, number = journal_prefix(txn % BUCKETS, database), 0
     for entry in entries:
         data = msgspec.msgpack.encode(entry)
@@ -138,13 +143,13 @@ def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> 
 
 
 class EntryReader:
-    """Puts entries together again."""
+    """Reassembles entries from their pieces."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
 
     def read(self, keys: Iterable[bytes]) -> list[Entry]:
-        """The entries that the next keys complete."""
+        """Consume the next keys, and return the entries that they complete."""
         entries: list[Entry] = []
         for key in keys:
             self._pieces.append(key[_PIECE_AT:])

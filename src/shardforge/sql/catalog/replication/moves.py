@@ -1,14 +1,17 @@
-"""The names by which `shardforge migrate` and the worker of its subscription know the parts of a move."""
+"""Defines the names of a migration's objects, shared by `shardforge migrate` and its subscription worker."""
 
 from typing import Final
 
 MOVE: Final = "shardforge_migration"
-"""The subscription and a schema here, and the publication at the source."""
+"""The name of the subscription and of a schema in this cluster, and of the publication at the source."""
 INSERTS: Final = f"{MOVE}_inserts"
-"""The publication of tables without a replica identity. One of updates would make the application's own fail."""
+"""The insert-only publication for tables without a replica identity.
+
+Publishing their updates would make the application's UPDATE statements fail.
+"""
 DROP_TRIGGERS: Final = f"DROP FUNCTION IF EXISTS {MOVE}.note_rows, {MOVE}.note_stranger CASCADE"
 
 
 def comparison_slot(slot: str) -> str:
-    """The slot beside that of the subscription, which keeps the changes since both sides were compared."""
+    """The name of a second slot, which retains the changes made since the two sides were compared."""
     return f"{slot}_compared"

@@ -1,9 +1,9 @@
-"""How far subscriptions are, in rows of the meta shard that are committed with the rows that they tell of.
+"""Stores the progress of subscriptions in meta shard rows, which commit together with the data that they describe.
 
-    s applied <subscription>               the source's position up to which all is applied
+    s applied <subscription>               the position up to which all changes are applied
     s subscribed <subscription> <table>    the position at which the table was copied
 
-Positions are those of the source's log.
+All positions refer to the source's log.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator
 
 NO_SOURCE: Final = "no stream from the source: "
-"""The errors of the connection begin so. They are over when the stream is back."""
+"""The prefix of connection errors. Such an error is cleared when the stream is re-established."""
 _HEARD_US: Final = 3_000_000
-"""A worker at rest asks its source for a sign of life each second."""
+"""An idle stream counts as current for this long after a message. The worker requests a keepalive each second."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -28,10 +28,10 @@ class Applied(msgspec.Struct, frozen=True):
 
     position: int = 0
     error: str | None = None
-    """Why the last attempt has ended, if nothing was applied since."""
+    """The error that ended the last attempt, if nothing was applied since."""
     updates_missing: int = 0
     deletes_missing: int = 0
-    """How many changes have found no row. A worker of release 0.6.0 resets both counts."""
+    """The numbers of changes that matched no row. A worker of release 0.6.0 resets both counts."""
 
 
 class Subscribed(msgspec.Struct, frozen=True):
@@ -39,11 +39,11 @@ class Subscribed(msgspec.Struct, frozen=True):
 
     table: int
     copied: int | None
-    """Transactions that commit at this position or later are not in the copy. None: it is still to be copied."""
+    """Transactions that commit at or after this position are not in the copy. None if the table is not yet copied."""
 
 
 class Receiving(msgspec.Struct):
-    """What the worker of a subscription has heard. Times are microseconds since 2000; 0: never."""
+    """The stream status of a subscription's worker. Times are microseconds since 2000, or 0 for never."""
 
     subscription: int
     process_id: int = 0
@@ -54,11 +54,11 @@ class Receiving(msgspec.Struct):
     applied_us: int = 0
     """The source's time at `applied`."""
     at_rest: bool = False
-    """Whether all is applied, and the source has said that it has nothing more."""
+    """Whether everything is applied and the source has reported that it has no more changes."""
     copying: list[int] = []
 
     def lag_us(self, now_us: int) -> int | None:
-        """How old the newest applied state of the source is; None before the stream has told."""
+        """The age of the newest applied state of the source, or None until the stream has reported a time."""
         if not self.applied_us:
             return None
         return 0 if self.at_rest and now_us - self.received_us < _HEARD_US else max(now_us - self.applied_us, 0)
@@ -66,16 +66,16 @@ class Receiving(msgspec.Struct):
 
 @dataclass(slots=True)
 class Attempts:
-    """What the worker of a subscription keeps from one connection to the next."""
+    """The state that a subscription's worker keeps across reconnections."""
 
     applied_us: int
-    """The last `Receiving.applied_us`, or the time at which the worker began."""
+    """The last `Receiving.applied_us`, or the time at which the worker started."""
     errors: int = 0
     pause_at: int = 0
     pause_ends_ns: int = 0
-    """Until then, transactions wait that commit at `pause_at` or later."""
+    """Until this time, transactions that commit at or after `pause_at` are held back."""
     paused_before: int = 0
-    """The commit of the last transaction that had to wait. All before it are applied."""
+    """The commit position of the last transaction that was held back. All earlier ones are applied."""
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
@@ -93,7 +93,7 @@ def subscribed_key(subscription: int, table: int) -> bytes:
 
 
 def decode_applied(data: bytes | None) -> Applied:
-    """The stored state; a new subscription has none."""
+    """Decode the stored state. A new subscription has no row, and gets the default."""
     return Applied() if data is None else msgspec.msgpack.decode(data, type=Applied)
 
 

@@ -1,4 +1,4 @@
-"""Which tables a publication has, and under which name, column list and row filter their changes go out. PURE.
+"""Determines the tables of a publication, and the name, column list and row filter used for their changes. PURE.
 
 Source: PostgreSQL 15, chapter 31.1 to 31.4; src/backend/catalog/pg_publication.c.
 """
@@ -26,7 +26,7 @@ class Published(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Why a table's rows may not be updated, or not be deleted."""
+    """The reason why updates or deletes on a table are rejected."""
 
     message: str
     sqlstate: str
@@ -39,12 +39,12 @@ class Refusal(NamedTuple):
 
 
 def publications(catalog: CatalogSnapshot) -> list[Publication]:
-    """All publications of the database, the oldest first."""
+    """All publications of the database, oldest first."""
     return catalog.objects.of_kind(Publication)
 
 
 def is_publishable(found: object) -> bool:
-    """Whether a relation is a lasting table of a user."""
+    """Whether a relation is a permanent, logged user table."""
     return (
         isinstance(found, Table)
         and not (found.temporary_session or found.unlogged or found.query is not None or found.is_view)
@@ -63,7 +63,7 @@ def sent_columns(table: Table, listed: PublishedTable | None = None) -> list[Col
 
 
 def identity_index(table: Table) -> Index | None:
-    """The index by which a subscriber finds a row; None also for REPLICA IDENTITY FULL."""
+    """The replica identity index, or None if there is none or the identity is FULL."""
     if table.replica_identity == "i":
         return next((index for index in table.indexes if index.replica_identity), None)
     keys = (index for index in table.indexes if index.is_primary_key and not index.deferrable)
@@ -79,7 +79,7 @@ def identity_names(table: Table) -> set[str]:
 
 
 class Coverage:
-    """The tables that one publication has."""
+    """Determines which tables one publication includes."""
 
     def __init__(self, publication: Publication) -> None:
         self._publication = publication
@@ -102,7 +102,7 @@ class Coverage:
         return Published(publication, shown, None if shown.schema_id in schemas else listed.get(shown.id))
 
     def candidates(self, catalog: CatalogSnapshot) -> set[int]:
-        """The oids of the relations that it may have. It has no others."""
+        """The oids of a superset of the relations that the publication includes."""
         if self._publication.all_tables:
             return set(catalog.relations_by_id.unordered())
         inside = [found.id for schema in self._schemas for found in catalog.relations_of_schema(schema)]
@@ -126,7 +126,7 @@ def published(catalog: CatalogSnapshot, publication: Publication, table: Table) 
 
 
 def tables_of(catalog: CatalogSnapshot, publication: Publication) -> list[Published]:
-    """The tables that a subscriber has to have, each once."""
+    """The tables that a subscriber must have, without duplicates."""
     found: dict[int, Published] = {}
     coverage = Coverage(publication)
     for table in map(catalog.table_by_id, sorted(coverage.candidates(catalog))):
@@ -138,7 +138,7 @@ def tables_of(catalog: CatalogSnapshot, publication: Publication) -> list[Publis
 
 
 def refusals(catalog: CatalogSnapshot, table: Table) -> dict[str, Refusal]:
-    """The actions on a table that its subscribers could not follow, with the reasons."""
+    """The actions on a table that subscribers could not replicate, each with the reason."""
     found: dict[str, Refusal] = {}
     for publication in publications(catalog) if table.partitioning is None else ():
         one = published(catalog, publication, table)
@@ -172,7 +172,7 @@ def _names(table: Table, attnums: tuple[int, ...]) -> set[str]:
 
 
 def lineage(catalog: CatalogSnapshot, table: Table | None) -> Iterator[Table]:
-    """A table, and those that it is a partition of, upwards."""
+    """A table, followed by its partitioned ancestors from the parent up."""
     while table is not None:
         yield table
         table = None if table.bound is None else catalog.table_by_id(table.bound.parent)

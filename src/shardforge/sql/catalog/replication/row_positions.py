@@ -1,12 +1,12 @@
-"""The positions of a stream's rows. PURE.
+"""Assigns positions (LSNs) to the rows of a logical replication stream. PURE.
 
-A transaction ends at its timestamp, and the next one may end a microsecond later. So its rows cannot lie between the
-two. They are counted instead, and the count follows the timestamps at a distance, which is room for large transactions.
-To a consumer each transaction looks like one of PostgreSQL that has written its rows a while before its commit.
-The rows of a transaction that find no room share one position, just before its commit.
+A transaction's end position is its commit timestamp. The next transaction may commit a microsecond later, so there is
+no space for its rows between the two. Rows are instead numbered by a counter that trails the timestamps, and that gap
+leaves room for large transactions. To a consumer, each transaction looks like a PostgreSQL transaction that wrote its
+rows some time before it committed. Rows that do not fit into the gap share one position just before the commit.
 
-Invariants: the positions of rows never descend. A row lies before its commit, so to confirm a row never confirms its
-transaction. A stream that begins where a slot's versions are kept gives each row with room the same position again.
+Invariants: row positions never decrease. A row precedes its commit, so confirming a row never confirms its transaction.
+A stream that restarts at a slot's `kept` timestamp assigns the same position again to each row that fit.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ from shardforge.ids import Timestamp
 from shardforge.sql.catalog.replication.slots import Numbering, Slot
 
 ROOM: Final = 10_000_000
-"""The count stays so far behind the timestamps, where it can."""
+"""The distance by which the row counter trails the timestamps, where possible."""
 RESERVED: Final = 3
-"""So many positions before a commit's timestamp are not counted: the commit's own, and two for rows without room."""
+"""The positions before a commit timestamp that the counter skips: one for the commit, two for rows that do not fit."""
 RESTARTS_MAX: Final = 10_000
-"""Of more unconfirmed transactions, every second one is forgotten. The slot then keeps a little more than it must."""
+"""Beyond this many unconfirmed transactions, every second one is forgotten, so the slot retains slightly more."""
 
 
 def _numbering(slot: Slot) -> Numbering:
-    """The first rows lie behind the slot's snapshot, because some consumers keep a key's highest position."""
+    """The slot's row counter. It starts after the snapshot, because some consumers keep each key's highest position."""
     return slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
 
 
 def _lowest_row(kept: Timestamp, numbering: Numbering) -> int:
-    """No row of a later transaction has a lower position."""
+    """A lower bound for the row positions of all later transactions."""
     return min(max(numbering.next_row, kept - ROOM), kept + 1 - RESERVED)
 
 
 def restart_position(slot: Slot) -> int:
-    """`restart_lsn`. Debezium refuses to start if that is above the position of the last row that it has had."""
+    """The slot's `restart_lsn`. Debezium refuses to start if this exceeds the position of the last row it received."""
     return 1 if slot.spare_until > slot.kept else min(slot.confirmed, _lowest_row(slot.kept, _numbering(slot)))
 
 
 def advanced(slot: Slot, position: Timestamp) -> Slot:
-    """The slot when it has passed over all up to a position, without decoding that.
+    """Advance a slot to a position without decoding the changes in between.
 
-    A count that begins anew has no room at first. So it goes on from that of a peek which has come as far.
+    A restarted counter initially has no room, so the counter continues from a peek that reached the position, if any.
     """
     slot, peeked = replace(slot, confirmed=max(slot.confirmed, position)), slot.peeked
     if position <= slot.kept:
@@ -56,7 +56,7 @@ def advanced(slot: Slot, position: Timestamp) -> Slot:
 
 
 class Positions:
-    """The count of one stream, from where its slot's versions are kept."""
+    """The row counter of one stream, starting at its slot's `kept` timestamp."""
 
     def __init__(self, slot: Slot, asked: int = 0) -> None:
         """`asked` is the position at which the consumer resumes."""
@@ -64,36 +64,37 @@ class Positions:
         self._last = _numbering(slot)
         self._next = self._last.next_row
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
-        """For each unconfirmed transaction: the last timestamp before it, and the count there."""
+        """For each unconfirmed transaction, the last timestamp before it and the counter at that point."""
         self._overlong: OrderedDict[int, int] = OrderedDict()
-        """The positions of the latest rows whose position plus their size reaches their commit, by that sum."""
+        """Maps position + size to position, for recent rows where that sum reaches their commit."""
 
     def meant_by(self, confirmed: int) -> int:
-        """The position that a confirmation stands for.
+        """The position that a consumer's confirmation really refers to.
 
-        Some consumers confirm a row's position plus its size, or one more. That must not confirm its transaction.
+        Some consumers confirm a row's position plus its size, or one more than that. This must not confirm the row's
+        transaction.
         """
         return min(self._overlong.get(end, confirmed) for end in (confirmed, confirmed - 1))
 
     @property
     def numbering(self) -> Numbering:
-        """The count behind the last transaction."""
+        """The counter after the last transaction."""
         return self._last
 
     @property
     def last_commit(self) -> Timestamp:
-        """The end of the last transaction that had something to send."""
+        """The end position of the last transaction that had something to send."""
         return self._last.commit
 
     def take(self, commit: Timestamp, size: int) -> int:
-        """The position of a transaction's next message, which has `size` bytes."""
+        """Assign the position of a transaction's next message, which is `size` bytes long."""
         position = max(self._next, commit - ROOM)
-        if position == self._last.commit:  # a consumer that has stopped there looks for that position when it is back
+        if position == self._last.commit:  # a consumer that stopped at that commit searches for it on resume
             position += 1
         if position < commit - RESERVED:
             self._next = position + 1
         else:
-            # Debezium skips all rows at the position where it resumes. If it finds none, it repeats the transaction.
+            # Debezium skips all rows at its resume position, and repeats the transaction if it finds none there.
             position = commit - 3 if self._asked == commit - 2 else commit - 2
             self._next = commit - 1
         if (end := position + size) + 1 >= commit:
@@ -104,17 +105,17 @@ class Positions:
         return position
 
     def end(self, commit: Timestamp) -> None:
-        """A transaction has all its positions."""
+        """Record that all rows of a transaction have their positions."""
         if len(self._restarts) >= RESTARTS_MAX:
             self._restarts = deque(islice(self._restarts, 0, None, 2))
         self._restarts.append((Timestamp(commit - 1), self._last))
         self._last = Numbering(commit, self._next)
 
     def restart(self, confirmed: Timestamp, decoded: Timestamp) -> tuple[Timestamp, Numbering]:
-        """The latest timestamp at which the next stream can begin, and the count there.
+        """The latest timestamp at which the next stream can start, and the counter at that point.
 
-        `decoded`: all transactions up to it have ended. Some consumers confirm only changes, and never a keepalive.
-        Their slots must not age while nothing happens, so the answer may lie beyond `confirmed`.
+        All transactions up to `decoded` have ended. Some consumers confirm only changes and never keepalives. Their
+        slots must not fall behind while the database is idle, so the result may exceed `confirmed`.
         """
         restarts = self._restarts
         if confirmed >= self._last.commit:

@@ -1,6 +1,7 @@
-"""Replication slots. Each is a row of the meta shard, `s slot <name>`, with a protected timestamp.
+"""Stores replication slots. Each is a meta shard row, `s slot <name>`, paired with a protected timestamp.
 
-A position is a timestamp: all commits at or below it are behind it. A slot changes with its protected timestamp.
+A position is a timestamp, and covers all commits at or below it. A slot and its protected timestamp are updated in one
+transaction.
 """
 
 from __future__ import annotations
@@ -28,37 +29,37 @@ _NAME_BYTES_MAX: Final = 63
 
 
 class Numbering(msgspec.Struct, frozen=True, array_like=True):
-    """The count of a slot's rows between two transactions (`row_positions`)."""
+    """A slot's row counter between two transactions (`row_positions`)."""
 
     commit: Timestamp
-    """The end of the last transaction that was sent; 0: there was none."""
+    """The end position of the last transaction that was sent, or 0 if there was none."""
     next_row: int
 
 
 class Slot(msgspec.Struct, frozen=True):
-    """How far one consumer has followed the commits of a database."""
+    """A replication slot: one consumer's progress through the commits of a database."""
 
     name: str
     database: int
     confirmed: Timestamp
     """The position that the consumer has confirmed."""
     kept: Timestamp
-    """Versions are kept from here on. It is beyond `confirmed` if nothing was to be sent in between."""
+    """Row versions are retained from this timestamp. It exceeds `confirmed` if there was nothing to send in between."""
     temporary: bool = False
     user: int = 0
-    """The session that has taken the slot last. It may have ended."""
+    """The session that last acquired the slot. It may have ended."""
     lost: str = ""
-    """Why the slot was given up."""
+    """The reason why the slot was invalidated, or ""."""
     numbering: Numbering | None = None
-    """The count at `kept`; None: it begins there."""
+    """The row counter at `kept`, or None if it starts there."""
     spare_until: Timestamp = Timestamp(0)
-    """The last transaction in which a release up to 0.6.0 has sent rows with positions below all timestamps."""
+    """The last transaction whose rows a release up to 0.6.0 sent with positions below all timestamps."""
     peeked: Numbering | None = None
-    """The count where the last peek has ended."""
+    """The row counter at the end of the last peek."""
 
 
 class Sending(msgspec.Struct):
-    """What a session knows of a slot that it has. Times are microseconds since 1970."""
+    """A session's status for a slot that it has acquired. Times are microseconds since 1970."""
 
     slot: str
     process_id: int
@@ -71,7 +72,7 @@ class Sending(msgspec.Struct):
 
 
 class SlotState(NamedTuple):
-    """A slot as the controller has last seen it."""
+    """A slot's state as the controller last observed it."""
 
     slot: Slot
     behind_seconds: float
@@ -83,7 +84,7 @@ decode_slot: Final = msgspec.msgpack.Decoder(Slot).decode
 
 
 def check_name(name: str) -> None:
-    """Raises: 42602 or 42622 unless a slot may have this name."""
+    """Raises: 42602 or 42622 if the slot name is invalid."""
     if not name:
         raise QueryError('replication slot name "" is too short', "42602")
     if len(name) > _NAME_BYTES_MAX:
@@ -100,7 +101,7 @@ async def all_slots(coordinator: Coordinator) -> list[Slot]:
 
 
 async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> Slot | None:
-    """Store and return what `decide` makes of a slot; None stands for no slot. Raises what `decide` raises."""
+    """Store and return the result of `decide` on a slot, where None means no slot. Propagates its errors."""
     key = meta_key("slot", name)
 
     async def write(transaction: Transaction) -> Slot | None:

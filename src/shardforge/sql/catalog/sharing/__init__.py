@@ -1,12 +1,15 @@
 """The protocols by which all processes share one catalog (rule R7).
 
-Each commit of definitions adds an entry to a log in the meta shard (`journal`), which every process installs in order.
-The committing process tells the others to do so (`publisher`). A strong table lock is asked of every process
-(`strong_locks`), which keeps a note of it (`notes`). Values of sequences come from the controller's memory (`reserves`,
-`sequence_service`), and hidden row numbers from a block in each process (`row_numbers`).
-The processes agree on the library ICU of each index through its descriptor (`libraries`), and likewise on the
-results of functions (`semantics`).
-The log also leads back to the catalog of an earlier timestamp (`past`).
+Each DDL commit appends an entry to a log in the meta shard (`journal`), and every process installs the entries in
+order. The committing process notifies the others (`publisher`). The log also serves to reconstruct the catalog at an
+earlier timestamp (`past`).
 
-Invariant: a process installs what a transaction has defined before it drops the notes of that transaction's locks.
+A strong table lock is requested from every process (`strong_locks`), and each keeps a local record of it, called a note
+(`notes`). Sequence values come from the controller's memory (`reserves`, `sequence_service`). Hidden row numbers come
+from a block that each process reserves (`row_numbers`).
+
+Descriptors record which ICU library each index needs (`libraries`) and which function semantics apply (`semantics`), so
+that all processes agree on both.
+
+Invariant: a process installs a transaction's DDL before it drops the notes of that transaction's locks.
 """

@@ -1,6 +1,7 @@
-"""The first catalog of a cluster, and what the catalog of an earlier release lacks.
+"""Creates a cluster's initial catalog, and adds the objects that the catalog of an earlier release lacks.
 
-Each process looks for this work before it loads the catalog, so nobody has to be told of it. One of them does it.
+Every process checks for this work before it loads the catalog, so no notification is needed. Only one process performs
+it.
 """
 
 from __future__ import annotations
@@ -62,10 +63,10 @@ TEMPLATES: Final = (
 
 
 async def prepare(coordinator: Coordinator, locale: str) -> None:
-    """Write what is missing. `locale` is that of a new cluster's databases, or ""."""
+    """Write the missing objects. `locale` is the locale for a new cluster's databases, or ""."""
 
     async def write(transaction: Transaction) -> list[Role]:
-        _, counter = await transaction.claim(codec.OID_COUNTER)  # keeps the processes apart
+        _, counter = await transaction.claim(codec.OID_COUNTER)  # serializes the processes
         created, old = await _missing(coordinator, locale)
         await write_changes(transaction, created)
         rows = {
@@ -81,18 +82,18 @@ async def prepare(coordinator: Coordinator, locale: str) -> None:
     names = [role.name for role in old if role.superuser and role.id != SUPERUSER]
     if names:
         log.warning(
-            "privileges are checked now: the roles that could log in before are superusers, as they could do"
-            " everything (%s). To limit one: ALTER ROLE name NOSUPERUSER, then GRANT what it needs",
+            "privileges are now checked: existing login roles were unrestricted, so they have become superusers"
+            " (%s). To restrict one, run ALTER ROLE name NOSUPERUSER, then GRANT the privileges that it needs",
             ", ".join(names),
         )
 
 
 async def _missing(coordinator: Coordinator, locale: str) -> tuple[list[Change], list[Role]]:
-    """The objects to be made, and the roles whose rights are not written down yet."""
+    """The objects to create, and the roles that were stored before privileges were checked."""
     stored = await stored_rows(coordinator, codec.kind_prefix("database"), codec.kind_prefix("role"))
     found = [codec.decode_row(row)[1] for rows in stored for _, row in rows]
     created = [] if found else _first_objects(locale)
-    # Release 0.1.0 had no templates. Where a log exists they were made, whatever users have done to them since.
+    # Release 0.1.0 had no templates. If the catalog log exists they were created, though users may have dropped them.
     has_templates = any(isinstance(one, Database) and one.template for one in found)
     if not has_templates and await coordinator.read_latest(POSITION_KEY) is None:
         created += _with_schemas(TEMPLATES, "" if found else locale)
@@ -134,7 +135,7 @@ def _with_schemas(databases: Iterable[Database], locale: str) -> list[Change]:
 
 
 def _with_revision(change: Change, revision: int) -> Change:
-    """A new database with its revision, and with its letters if the cluster's version can store them."""
+    """Set a new database's revision and letter classification, if the cluster version can store them."""
     made = change.descriptor
     if not (revision and isinstance(made, Database)):
         return change

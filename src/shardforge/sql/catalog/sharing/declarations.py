@@ -1,6 +1,7 @@
-"""Carries out what the fields of descriptors declare (`versions.Declared`). PURE.
+"""Enforces the `versions.Declared` annotations on descriptor fields. PURE.
 
-A walk enters only those parts of a descriptor whose types have a field that it seeks.
+An annotation specifies the cluster version that a field requires, and whether copies keep the field. A traversal
+descends only into those parts of a descriptor whose types contain a matching field.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ Sought = Callable[[Declared], bool]
 
 
 def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersion:
-    """The oldest version whose nodes read a descriptor rightly. Raises: 55000 if that is above `allowed`."""
+    """The oldest cluster version that reads a descriptor correctly. Raises: 55000 if it needs more than `allowed`."""
     used: list[tuple[Declared, str]] = []
     _with_defaults(descriptor, _is_new, used)
     if needs_version_0_7(descriptor):
@@ -31,12 +32,12 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
 
 
 def as_copied[S: Struct](descriptor: S) -> S:
-    """A descriptor without the values that copies do not keep."""
+    """A descriptor with the fields that copies do not keep reset to their defaults."""
     return cast("S", _with_defaults(descriptor, _is_not_copied, []))
 
 
 def declaration_of(field: FieldInfo) -> Declared | None:
-    """What a field declares. Most fields that the previous release knows declare nothing, and copies keep them."""
+    """A field's annotation. Most fields that the previous release knows have none, and copies keep them."""
     return next((one for one in _parts(field.type) if isinstance(one, Declared)), None)
 
 
@@ -54,7 +55,7 @@ def _is_not_copied(declared: Declared) -> bool:
 
 
 def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]]) -> Any:
-    """A value with defaults in the sought fields. `used` gets the declaration and name of each that had another."""
+    """Reset the matching fields to their defaults. Appends (annotation, name) to `used` for each one that changes."""
     if isinstance(value, tuple):
         return tuple(_with_defaults(item, sought, used) for item in value)
     if isinstance(value, dict):
@@ -72,7 +73,7 @@ def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]])
 
 @cache
 def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
-    """The fields of a type that are sought, or have a part with such a field."""
+    """The fields of a type that match, or that contain a nested field that matches."""
 
     def leads_there(part: Any) -> bool:
         if isinstance(part, Declared):

@@ -1,9 +1,9 @@
-"""The log of the catalog's changes, which gives all processes one order of them.
+"""Implements the catalog log, which gives all processes the same order of catalog changes.
 
     s counter catalog       the position of the newest entry
-    s cataloglog <slot>     an entry; it replaces the one that is `SLOTS` positions older
+    s cataloglog <slot>     an entry; it overwrites the one that is `SLOTS` positions older
 
-An entry is written by the transaction whose changes it lists, so it exists exactly if they are committed.
+An entry is written by the transaction whose changes it lists, so it exists if and only if they are committed.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from shardforge.versions import NEWEST
 POSITION_KEY: Final = meta_key("counter", "catalog")
 LOG_PREFIX: Final = meta_key("cataloglog")
 SLOTS: Final = 256
-"""A process that has missed more entries reads the whole catalog again."""
+"""The size of the log's ring. A process that has missed more entries reloads the whole catalog."""
 
 
 class Revision(NamedTuple):
-    """The changes that one commit has made to the catalog."""
+    """A log entry: the changes that one commit made to the catalog."""
 
     position: int
     changes: Sequence[Change]
     statistics: Renewals
     analyzed: bool
-    """Whether the statistics are those of an ANALYZE."""
+    """Whether the statistics come from an explicit ANALYZE."""
     unseen: Sequence[int]
-    """The indexes and storages that were filled outside the transaction, so that older snapshots may see a part."""
+    """The indexes and storage that were filled outside the transaction. Older snapshots may see only part of them."""
 
 
 class _Content(msgspec.Struct, array_like=True):
@@ -51,14 +51,14 @@ _decoder = msgspec.msgpack.Decoder(_Content)
 
 
 def position_in(stored: bytes | None) -> int:
-    """The position that the row of `POSITION_KEY` holds."""
+    """Decode the position in the row of `POSITION_KEY`."""
     return 0 if stored is None else codec.decode_int(stored)
 
 
 async def append(transaction: Transaction, revision: Revision) -> Revision:
     """Write the next entry, and return it with its position. Other DDL cannot commit until the transaction ends."""
     content = await run_preemptible(_encode, revision)
-    transaction.lock_timeout_ms = 0  # only another commit is waited for
+    transaction.lock_timeout_ms = 0  # this waits only for another commit
     position = position_in((await transaction.claim(POSITION_KEY))[1]) + 1
     await transaction.claim(slot_key(position))
     transaction.put(POSITION_KEY, codec.encode(position))
@@ -67,25 +67,25 @@ async def append(transaction: Transaction, revision: Revision) -> Revision:
 
 
 async def read(coordinator: Coordinator, position: int) -> tuple[Revision, Timestamp] | None:
-    """A committed entry and the timestamp of its commit; None when a later entry has replaced it."""
+    """Read a committed entry and its commit timestamp. Returns None if a later entry has overwritten it."""
     timestamp, stored = await coordinator.newest(slot_key(position))
     revision = await run_preemptible(entry_in, stored, position)
     return None if revision is None else (revision, Timestamp(timestamp))
 
 
 def slot_key(position: int) -> bytes:
-    """The key of an entry, which later entries use again."""
+    """The key of an entry. Later entries reuse it."""
     return meta_key("cataloglog", position % SLOTS)
 
 
 def _encode(revision: Revision) -> bytes:
-    # A transaction may change one relation a thousand times. Other objects need each step, as they may swap names.
+    # Keep only the last change of a relation, as there may be thousands. Other objects may swap names, so keep all.
     last = {change.id: change for change in revision.changes if change.kind == "relation"}
     rows = []
     for change in revision.changes:
         yield_point()
         kind, database, oid, descriptor = change
-        if kind != "relation" or last[oid] is change or descriptor is None:  # a standby may use the oid again
+        if kind != "relation" or last[oid] is change or descriptor is None:  # a standby may reuse the oid
             row = None if descriptor is None else codec.encode_row(database, descriptor, NEWEST)
             rows.append((kind, database, oid, row))
     statistics = list(revision.statistics.items())
@@ -93,12 +93,12 @@ def _encode(revision: Revision) -> bytes:
 
 
 def entry_of(stored: bytes | None) -> Revision | None:
-    """The entry that a row of the log holds, whichever position it has."""
+    """Decode a log row, whatever its position."""
     return None if stored is None else entry_in(stored, int.from_bytes(stored[:8]))
 
 
 def entry_in(stored: bytes | None, position: int) -> Revision | None:
-    """The entry that the row of its `slot_key` holds; None if that has another one."""
+    """Decode a log row. Returns None unless it holds the entry at `position`."""
     if stored is None or int.from_bytes(stored[:8]) != position:
         return None
     content, changes = _decoder.decode(memoryview(stored)[8:]), []

@@ -1,7 +1,7 @@
-"""Which library ICU the stored keys of a table need, as far as its descriptor tells. PURE.
+"""Determines from a table's descriptor which ICU library its stored keys need. PURE.
 
-Releases up to 0.4.0 recorded no digest.
-Their keys are *unchecked* until `ddl.indexes.libraries` has compared them with the rows.
+Releases up to 0.4.0 did not record the library's digest. Their keys are *unchecked* until `ddl.indexes.libraries` has
+compared them with the rows.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.types.collation.orders import is_available, is_current, lack
 
 
 def check_lock(table_id: int) -> int:
-    """The key among the table locks at which a table's statements wait for its check. No object has it."""
+    """The pseudo-oid on which a table's statements wait for its check in the table locks. No object has it."""
     return -table_id
 
 
@@ -26,7 +26,7 @@ def expressions_of(index: Index) -> list[str]:
 
 
 def has_unchecked_expressions(table: Table, index: Index) -> bool:
-    """Whether a system's library may have computed an index's entries. Only binding them tells for sure."""
+    """Whether the system's ICU may have computed an index's expressions. Only binding them can confirm it."""
     texts = expressions_of(index) if index.computed_by is None else []
     if not texts:
         return False
@@ -37,25 +37,25 @@ def has_unchecked_expressions(table: Table, index: Index) -> bool:
 
 
 def has_unchecked_keys(index: Index) -> bool:
-    """Whether it is not known which library has made the keys of an index's columns."""
+    """Whether the library that produced an index's column keys is unknown."""
     return any(map(lacks_digest, index.recorded_orders))
 
 
 def has_unchecked_bounds(table: Table) -> bool:
-    """The same for the bounds of a table's partitions."""
+    """Whether the library that produced a table's partition bounds is unknown."""
     return table.partitioning is not None and any(
         lacks_digest(one.recorded_order) for one in table.partitioning.columns
     )
 
 
 def stored_indexes(table: Table) -> tuple[Index, ...]:
-    """The indexes that have entries. Those of a partitioned table only tell what its partitions get."""
+    """The indexes that have entries. Those of a partitioned table are only templates for its partitions."""
     return table.indexes if table.partitioning is None else ()
 
 
 def is_unchecked(table: Table) -> bool:
-    """Whether a check has anything to find out about a table."""
-    if table.temporary_session:  # only the process that has made it uses it
+    """Whether a table has unchecked keys, bounds or expressions."""
+    if table.temporary_session:  # only the process that created it uses it
         return False
     return has_unchecked_bounds(table) or any(
         has_unchecked_keys(index) or has_unchecked_expressions(table, index) for index in stored_indexes(table)
@@ -63,9 +63,9 @@ def is_unchecked(table: Table) -> bool:
 
 
 def older_orders(table: Table) -> Iterator[tuple[int, str]]:
-    """(attnum, recorded order) of the columns whose nondeterministic indexes have another library than new ones.
+    """The (attnum, recorded order) of each column with a nondeterministic index that uses an older library.
 
-    Libraries differ in which texts are equal. Queries take these orders, so that no plan changes an answer.
+    Libraries differ in which strings are equal. Queries use these orders, so that results do not depend on the plan.
     """
     for index in stored_indexes(table):
         for part in index.columns if index.state in ("public", "newer") else ():

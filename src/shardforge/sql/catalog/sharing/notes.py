@@ -1,7 +1,8 @@
-"""The notes that a process keeps of other processes' strong table locks, and the messages that make and drop them.
+"""Tracks the strong table locks of other processes, and defines the messages that acquire and release them.
 
-A note is a `LockOwner` in this process's `TableLocks`, so it waits and is waited for like a transaction here. Each
-sender numbers its messages, and a message that a later one has overtaken is ignored.
+A *note* is this process's record of a remote transaction's locks. It is a `LockOwner` in the local `TableLocks`, so it
+blocks and waits like a local transaction. Each sender numbers its messages, and a message that arrives after a later
+one is ignored.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks, Ticket, Waiter, modes_of
 
 POLL_SECONDS: Final = 0.3
-"""A request that still waits is answered after so long, and its sender asks again."""
+"""A request that is still waiting gets a reply after this time, and its sender repeats it."""
 
 
 class Step(enum.IntEnum):
-    """The ways in which a process is asked for a lock. Each puts the request into the table's queue."""
+    """The kinds of lock request between processes. Each puts the request into the table's queue."""
 
     TAKE = 1
     """Grant the lock if it is free now."""
     WAIT = 2
-    """Take a grant back, since another process has refused, and answer when the lock is free."""
+    """Revoke an earlier grant because another process refused, and reply when the lock is free."""
     OUTLAST = 3
-    """Answer when the present holders have ended."""
+    """Reply when the current holders have finished."""
 
 
 class Holder(msgspec.Struct, frozen=True, array_like=True):
@@ -43,15 +44,15 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     process_id: int | None
     transaction: TxnId | None
     began_us: int
-    """The age of its request in a deadlock (`Waiter.began_us`)."""
+    """The age of its request for choosing a deadlock victim (`Waiter.began_us`)."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """One step towards a lock."""
+    """A message that performs one `Step` of acquiring a lock."""
 
     number: int
     position: int
-    """The position of the sender's catalog."""
+    """The sender's position in the catalog log."""
     holder: Holder
     table: int
     mode: TableLockMode
@@ -60,23 +61,23 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
-    """The locks that a process still has."""
+    """The strong locks that a process currently holds."""
 
     number: int
     position: int
     serials: list[int]
-    """All its holders that have not ended."""
+    """The serials of all its holders that have not ended."""
     held: list[tuple[Holder, dict[int, int]]]
-    """Some of them, with all their locks. They wait for none."""
+    """A subset of those holders, each with all of its locks. None of them is waiting."""
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True):
-    """A search for deadlocks has chosen a request in the queue of another process."""
+    """Notifies a request's own process that deadlock detection in another process has selected the request."""
 
     serial: int
     ticket: Ticket
     deadlock: tuple[str, str] | None
-    """The detail and the hint of its 40P01; None: it goes ahead with this ticket."""
+    """The detail and hint of the 40P01 error. If None, the request instead jumps the queue with this ticket."""
 
 
 REQUEST: Final = Method("tables.request", Request, bool, seconds=CALL_SECONDS)
@@ -88,13 +89,13 @@ VERDICT: Final = Method("tables.verdict", Verdict, NOTHING, seconds=CALL_SECONDS
 class _Note:
     def __init__(self, holder: Holder) -> None:
         self.number = 0
-        """The number of the last message that was obeyed."""
+        """The number of the last message that was applied."""
         self.owner = LockOwner(holder.process_id)
         self.owner.transaction, self.owner.noted = holder.transaction, True
 
 
 class _Sender:
-    """The notes of one process."""
+    """The notes for the transactions of one remote process."""
 
     def __init__(self) -> None:
         self.notes: dict[int, _Note] = {}
@@ -104,7 +105,7 @@ class _Sender:
         return serial <= self.standing.number and serial not in self.standing.serials
 
     def note_for(self, holder: Holder, number: int) -> _Note | None:
-        """The note that a message is about; None: the message comes too late."""
+        """The note that a message refers to, or None if the message is outdated."""
         if self.has_ended(holder.serial):
             return None
         note = self.notes.setdefault(holder.serial, _Note(holder))
@@ -112,10 +113,10 @@ class _Sender:
 
 
 class Notes:
-    """All notes of one process."""
+    """All notes that this process keeps, and the handlers of lock messages."""
 
     def __init__(self, locks: TableLocks, peers: PeerGroup, reach: Callable[[int], Awaitable[None]]) -> None:
-        """`reach` installs the catalog's log up to a position."""
+        """`reach` installs the catalog log up to a position."""
         self._locks = locks
         self._peers = peers
         self._reach = reach
@@ -123,7 +124,10 @@ class Notes:
         peers.on_death.append(self._drop_all)
 
     async def learn(self) -> None:
-        """Ask every process for its locks in force. From its answer on, it asks this one for each further lock."""
+        """Fetch the current locks of every process.
+
+        After replying, a process includes this one in its lock requests.
+        """
         for incarnation, standing in (await self._peers.ask(IN_FORCE, None)).items():
             if incarnation in self._peers.others:
                 sender = self._senders[incarnation] = _Sender()
@@ -133,17 +137,17 @@ class Notes:
                     for table, bits in held.items():
                         for mode in modes_of(bits):
                             self._locks.grant(note.owner, table, mode)
-        # Until now these were refused and repeated, so no older answer has undone one of them.
+        # Until now these calls were rejected and retried, so the replies above cannot have undone any of them.
         self._peers.membership.calls.answer(REQUEST, self._on_request)
         self._peers.membership.calls.answer(RELEASE, self._on_release)
 
     def _sender(self, incarnation: int) -> _Sender:
-        if incarnation not in self._peers.others:  # it has died while its call waited here
+        if incarnation not in self._peers.others:  # it died while its call was waiting here
             raise ConsensusError("this process is no longer a member of the cluster")
         return self._senders.setdefault(incarnation, _Sender())
 
     async def _on_request(self, incarnation: int, request: Request) -> bool:
-        await self._reach(request.position)  # whoever begins after an OUTLAST must have the definitions of before it
+        await self._reach(request.position)  # work that starts after an OUTLAST must see earlier DDL
         note = self._sender(incarnation).note_for(request.holder, request.number)
         if note is None:
             return False

@@ -1,7 +1,8 @@
-"""The catalog as it was at an earlier timestamp, rebuilt from the versions of its rows and of its log.
+"""Reconstructs the catalog at an earlier timestamp from the old versions of its rows and of its log.
 
-The present catalog is taken back by reading the objects that have changed since. A few results are kept, and a later
-timestamp replays the log on top of the nearest one. So a reader that stays ten seconds behind pays only for new DDL.
+The current catalog is rolled back by reading the old versions of the objects that have changed since. A few results are
+cached, and a later timestamp replays the log on top of the nearest one. A reader that stays ten seconds behind
+therefore pays only for new DDL.
 """
 
 from __future__ import annotations
@@ -27,17 +28,17 @@ KEPT_MAX: Final = 8
 
 
 class PastCatalogs:
-    """The earlier catalogs of one process."""
+    """Builds and caches the historical catalogs of one process."""
 
     def __init__(self, store: CatalogStore) -> None:
         self._store = store
         self._kept: dict[tuple[int, int], CatalogSnapshot] = {}
-        """By database and position in the log, the least recently used first."""
+        """The cache, keyed by database and log position, in LRU order with the oldest first."""
 
     async def at(self, database: CatalogSnapshot, timestamp: Timestamp) -> CatalogSnapshot:
-        """Return the catalog that a database had at a timestamp. It costs nothing if no DDL has been committed since.
+        """Return a database's catalog as of a timestamp. This is free if no DDL has committed since.
 
-        The caller has pinned the timestamp, and the store has caught up with it.
+        The caller must have pinned the timestamp, and the store must have caught up with it.
         """
         store, oid = self._store, database.database.id
         now = store.snapshot_of(oid)
@@ -45,7 +46,7 @@ class PastCatalogs:
             return now
         [counter] = await values_at(store.coordinator, [journal.POSITION_KEY], timestamp)
         position = journal.position_in(counter)
-        if not position:  # the first objects are written without an entry
+        if not position:  # the initial objects have no log entry
             return await self._read_whole(database, timestamp)
         found = (
             await self._replayed(oid, position, timestamp)
@@ -59,7 +60,7 @@ class PastCatalogs:
         return found
 
     async def _replayed(self, database: int, position: int, timestamp: Timestamp) -> CatalogSnapshot | None:
-        """Advance the nearest catalog that is kept. Return None if none is within reach of the log."""
+        """Replay the log on the nearest cached catalog. Returns None if the log does not reach back to one."""
         first = max((known for oid, known in self._kept if oid == database and known <= position), default=0)
         if not first or position - first > journal.SLOTS:
             return None
@@ -74,7 +75,7 @@ class PastCatalogs:
         return found
 
     async def _taken_back(self, database: int, position: int, timestamp: Timestamp) -> CatalogSnapshot | None:
-        """Undo the later entries in the present catalog. Return None if the log no longer has them all."""
+        """Roll the current catalog back to `position`. Returns None if the log no longer has all later entries."""
         store = self._store
         await store.reach(position)
         now, removals = store.snapshot_of(database), dict[Change, None]()
@@ -91,7 +92,7 @@ class PastCatalogs:
         keys = [codec.descriptor_key(one.kind, one.database_id, one.id) for one in each(removals)]
         rows = [row for row in await values_at(store.coordinator, keys, timestamp) if row is not None]
         former = [Change(KIND_OF[type(one)], place, one.id, one) for place, one in map(codec.decode_row, each(rows))]
-        return now.advanced([*removals, *former])  # the removals come first, because objects may have swapped names
+        return now.advanced([*removals, *former])  # removals first, because objects may have swapped names
 
     async def _read_whole(self, database: CatalogSnapshot, timestamp: Timestamp) -> CatalogSnapshot:
         transaction = self._store.coordinator.begin_past(timestamp)

@@ -1,7 +1,8 @@
-"""Commits of definitions and statistics: each is logged, installed in this process, and announced to the others.
+"""Commits DDL and statistics: logs each commit, installs it in this process, and announces it to the others.
 
-Before definitions are committed, the catalog is marked in every process (rule R9). The mark is a strong lock that
-conflicts with nothing. So it reaches newcomers too, and each process installs the commit before it drops the mark.
+Before DDL commits, the catalog is *marked* in every process (rule R9). The mark is a strong lock that conflicts with
+nothing. Because it is a lock, it also reaches processes that join later, and each process installs the commit before it
+drops the mark.
 """
 
 from __future__ import annotations
@@ -29,25 +30,26 @@ if TYPE_CHECKING:
 PUBLISHED: Final = Method("catalog.published", int, NOTHING, seconds=CALL_SECONDS)
 """Asks a process to install the log up to a position."""
 _APART_SECONDS: Final = 0.2
-"""The pause between announcements that nobody waits for. Each makes every process plan its statements again."""
+"""The interval between background announcements. Each one makes every process replan its statements."""
 
 
 class Publisher:
-    """The revisions of one process."""
+    """Publishes the catalog changes of one process."""
 
     def __init__(self, catalog: CatalogStore, peers: PeerGroup) -> None:
         self._catalog = catalog
         self._peers = peers
         self._unannounced = 0
-        """The newest position that the background has to announce; 0: it rests."""
+        """The newest position that the background task must announce, or 0 if the task is not running."""
         peers.membership.calls.answer(PUBLISHED, lambda _sender, position: catalog.reach(position))
 
     async def commit(
         self, transaction: Transaction, changes: Sequence[Change] = (), statistics: Renewals | None = None
     ) -> None:
-        """Commit a transaction that has written these rows, and return when every process has the new definitions.
+        """Commit a transaction that wrote these changes, and wait until every process has the new definitions.
 
-        The work goes on if the caller is cancelled. Raises: what a commit raises; the transaction has ended then.
+        The work continues if the caller is cancelled. Raises: the errors of a commit, after which the transaction has
+        ended.
         """
         await outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
 
@@ -75,12 +77,12 @@ class Publisher:
         self._catalog.locks.release_all(owner)
 
     async def log(self, transaction: Transaction, overlay: CatalogSnapshot, owner: LockOwner) -> Revision | None:
-        """Log a session's changes as the last work before its commit; None: it has made none.
+        """Log a session's changes as the last step before its commit. Returns None if there are none.
 
-        `owner` holds the mark from then on, unless only temporary objects have changed.
+        `owner` then holds the mark, unless only temporary objects changed.
         """
         catalog, changes = self._catalog, overlay.changes
-        # Who drops a lasting object has a lock in every process.
+        # Dropping a permanent object takes a lock in every process, which sets `owner.shared`.
         private = not owner.shared and all(
             change.descriptor is None or catalog.is_temporary_here(change.descriptor, overlay) for change in changes
         )
@@ -99,7 +101,7 @@ class Publisher:
             return None
         unseen = self._catalog.filled_for(changes)
         revision = await journal.append(transaction, Revision(0, changes, statistics, analyzed, unseen))
-        await self._catalog.reach(revision.position - 1)  # so the commit can be installed without waiting
+        await self._catalog.reach(revision.position - 1)  # so that the commit installs without waiting
         return revision
 
     def committed(
@@ -110,7 +112,10 @@ class Publisher:
         *,
         awaited: bool,
     ) -> asyncio.Task[None] | None:
-        """Install a logged commit. Returns the task that tells the other processes, if there is one to be `awaited`."""
+        """Install a logged commit.
+
+        If `awaited`, returns the task that notifies the other processes, if there are any.
+        """
         if revision is None:
             return None
         self._catalog.install(revision, transaction.timestamp, overlay)
@@ -133,7 +138,7 @@ class Publisher:
 
 
 async def outcome_of(task: asyncio.Task[None]) -> None:
-    """Wait for one of `PeerGroup.tasks`, which goes on if the caller is cancelled. Raises: 57P01 if it was ended."""
+    """Await one of `PeerGroup.tasks`, shielding it from the caller's cancellation. Raises: 57P01 if it was stopped."""
     await asyncio.wait({task})
     if task.cancelled():
         raise declared_dead()

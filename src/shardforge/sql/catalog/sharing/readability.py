@@ -1,8 +1,8 @@
-"""From which timestamp on a table's rows and indexes can be read (rule R9). PURE.
+"""Tracks the earliest timestamp at which a table's rows and indexes can be read (rule R9). PURE.
 
-A descriptor is written before its commit has a timestamp. So it names only the times of earlier commits, and whatever
-it does not name counts from the commit of the descriptor itself. Each process fills that in when it installs or loads
-the descriptor, and the next DDL stores it.
+A descriptor is written before its commit timestamp is known, so it can record only the timestamps of earlier commits.
+Any part without a recorded timestamp is readable from the descriptor's own commit. Each process fills that in when it
+installs or loads the descriptor, and the next DDL persists it.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ ALWAYS: Final = 0
 
 
 def _parts(table: Table) -> list[int]:
-    """The numbers of its storage, and of the other indexes that queries read."""
+    """The key numbers of the table's storage and of its public secondary indexes."""
     return [storage_number(table), *[index.number for index in table.indexes[1:] if index.state == "public"]]
 
 
 def loaded(table: Table, timestamp: int) -> Table:
-    """A stored descriptor with all its times. `timestamp` is that of its row."""
+    """Fill in the missing timestamps of a stored descriptor. `timestamp` is that of its row."""
     return _with_times(table, table.readable_from, timestamp)
 
 
 def committed(before: Table | None, table: Table, timestamp: int, unseen: Collection[int]) -> Table:
-    """A descriptor that was just committed, with all its times. `unseen`: see `Revision`.
+    """Fill in the timestamps of a descriptor that was just committed. For `unseen`, see `Revision`.
 
-    An older snapshot sees a new table as empty, unless a part of it was committed ahead of its descriptor.
+    An older snapshot sees a new table as empty, unless part of its data was committed before its descriptor.
     """
     if before is not None:
         return _with_times(table, before.readable_from, timestamp)

@@ -1,7 +1,8 @@
-"""The values of sequences that are reserved in the meta shard ahead of use, and handed out from memory.
+"""Reserves sequence values in the meta shard ahead of use, and hands them out from memory.
 
-A reservation is a small transaction of its own that is never rolled back. Whoever hands out values next begins after
-the last reserved one, so no value comes twice. The first reservation has 32 values, as PostgreSQL logs.
+A reservation is a separate small transaction that is never rolled back. The next process to hand out values starts
+after the last reserved one, so no value is issued twice. The first reservation has 32 values, the same number that
+PostgreSQL logs ahead.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ MOST_AHEAD: Final = 4096
 
 
 def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> tuple[int, int]:
-    """(first value, how many) of the next reservation of at most `wanted` values, cycling at the bounds.
+    """The (first value, count) of the next reservation of at most `wanted` values, cycling at the bounds.
 
-    Raises: 2200H when the sequence is used up and does not cycle.
+    Raises: 2200H if the sequence is exhausted and does not cycle.
     """
     if position is None:
         first = sequence.start
@@ -54,11 +55,11 @@ def _used_up(sequence: Sequence) -> QueryError:
 async def update_position(
     coordinator: Coordinator, storage_id: int, advance: Callable[[codec.Position | None], codec.Position]
 ) -> codec.Position:
-    """Replace a storage's stored position by a function of it, and return the new one."""
+    """Apply `advance` to the stored position of a storage id, and return the new position."""
     key = codec.sequence_key(storage_id)
 
     async def write(transaction: Transaction) -> codec.Position:
-        transaction.passes_gate = True  # a cluster that takes this one's place must know of each value
+        transaction.passes_gate = True  # a cluster that takes over from this one must know every value
         [held] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         position = advance(None if held.value is None else codec.decode_position(held.value))
         transaction.put(key, codec.encode(position))
@@ -68,7 +69,7 @@ async def update_position(
         try:
             return await transact(coordinator, write)
         except TransactionError as error:
-            if error.sqlstate != "40001":  # a lock that a reclaim has lost is no matter of the client's transaction
+            if error.sqlstate != "40001":  # retry: a lock lost in a reclaim must not fail the client
                 raise
 
 
@@ -79,17 +80,17 @@ class Reserve:
         self._coordinator = coordinator
         self.next = self.count = 0
         self.busy = asyncio.Lock()
-        """Held around the methods below, so that values are given in the order of their reservations."""
+        """Callers hold this around the methods below, so that values are issued in reservation order."""
         self.answers: dict[int, tuple[int, tuple[int, int]]] = {}
-        """The number and the answer of each process's last request, which may come again."""
+        """The number and result of each process's last request, to deduplicate retries."""
         self._end: int | None = None
-        """The stored position, while values that were allocated before it may be given back."""
+        """The stored position. None while allocated values must not be given back."""
         self._ahead = CACHE_AHEAD
         self._origin: tuple[int, codec.Position] | None = None
-        """The first value of the reservations that follow each other without a gap, and the position before it."""
+        """The first value of the current gapless run of reservations, and the position before it."""
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
-        """The first of the next values, and how many there are, which may be fewer. Raises: 2200H."""
+        """Allocate up to `wanted` values, and return (first value, count). Raises: 2200H."""
         if not self.count:
             await self._reserve(sequence, max(wanted, sequence.cache, self._ahead))
             self._ahead = min(2 * max(wanted, self._ahead), MOST_AHEAD)
@@ -113,18 +114,18 @@ class Reserve:
         self.next, self.count = first, count
 
     def give_back(self, sequence: Sequence, first: int, count: int) -> None:
-        """Values that were allocated and not used are the next ones, unless others have allocated since."""
+        """Return unused values so that they are issued next, unless another allocation has happened since."""
         if self._end is not None and self.next == first + count * sequence.increment:
             self.next, self.count = first, self.count + count
 
     async def set(self, sequence: Sequence, position: codec.Position) -> None:
-        """Let the values go on from a position."""
+        """Restart the sequence from a position."""
         self._origin = None
         self.count, self._end, self._ahead = 0, None, CACHE_AHEAD
         await update_position(self._coordinator, sequence.storage_id, lambda _: position)
 
     async def position(self, sequence: Sequence) -> codec.Position:
-        """The position that `SELECT last_value, is_called` shows: values only reserved count as not yet given."""
+        """The position that `SELECT last_value, is_called` shows. Values that are only reserved count as unissued."""
         if self.count:
             if self._origin is not None and self.next == self._origin[0]:  # all values were given back
                 return self._origin[1]

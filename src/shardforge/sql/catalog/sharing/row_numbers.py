@@ -1,4 +1,4 @@
-"""The hidden numbers of rows in tables without a primary key. Each process reserves a block of them for itself."""
+"""Allocates the hidden row numbers of tables without a primary key. Each process reserves its own blocks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 
 BLOCK: Final = limits.declare(__name__, "BLOCK", 4096, small=8)
 NEAR_ROWS_MAX: Final = 64
-"""The rows of a larger transaction are spread as usual, or one load would fill one shard."""
+"""Larger transactions spread their rows as usual, because a bulk load would otherwise fill a single shard."""
 _BOUNDARIES: Final = [bucket_boundary(bucket) for bucket in range(BUCKETS + 1)]
 _hash_of: Callable[[tuple[int]], int] = hasher([INT8])
 
@@ -27,12 +27,12 @@ class _Block:
     def __init__(self) -> None:
         self.next = self.end = 0
         self.size = BLOCK
-        """The size of the next block. It grows where numbers are skipped."""
+        """The size of the next block. It grows when numbers are being skipped."""
         self.reserving = asyncio.Lock()
 
 
 class RowNumbers:
-    """The blocks of one process. Its numbers for one table only grow."""
+    """The row number blocks of one process. Its numbers for a table only increase."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
@@ -40,10 +40,10 @@ class RowNumbers:
         """By storage number. Removing an entry only leaves a gap."""
 
     def take_rowid(self, storage_id: int, near: Transaction | None = None) -> int | None:
-        """The next row number, if one is in memory.
+        """The next row number, or None if none is cached.
 
-        `near` is for a table that is sharded by the hash of that number: the row goes to a shard that the transaction
-        writes already, so that its commit needs no further one.
+        Pass `near` for a table that is sharded by the hash of that number. The number is then chosen so that the row
+        goes to a shard that the transaction already writes, which keeps further shards out of its commit.
         """
         block = self.blocks.get(storage_id)
         if block is None:
@@ -62,7 +62,7 @@ class RowNumbers:
         for key in written:
             span = self._coordinator.router.shard_of(key).descriptor.span
             first, end = bisect_left(_BOUNDARIES, span.start), bisect_right(_BOUNDARIES, span.end) - 1
-            if first < end:  # the shard has these buckets whole
+            if first < end:  # the shard contains these buckets entirely
                 block.size = BLOCK * BUCKETS // (end - first)
                 while (
                     end - first < BUCKETS
@@ -82,11 +82,11 @@ class RowNumbers:
                 block.end = block.next + size
 
     def forget_rowids(self, storage_id: int) -> None:
-        """The next row number is above all that somebody has."""
+        """Discard the cached block, so that the next row number exceeds all that any process has reserved."""
         self.blocks.pop(storage_id, None)
 
     async def rowid_block(self, storage_id: int, wanted: int) -> int:
-        """`wanted` row numbers that nobody else has, one after the other: the first."""
+        """Reserve `wanted` consecutive row numbers, and return the first."""
 
         def advance(position: codec.Position | None) -> codec.Position:
             return codec.Position((0 if position is None else position.last) + wanted, called=True)
@@ -94,17 +94,17 @@ class RowNumbers:
         return (await update_position(self._coordinator, storage_id, advance)).last - wanted + 1
 
     async def rowid(self, storage_id: int, near: Transaction | None = None) -> int:
-        """A row number that no row of the table had before. `near`: see `take_rowid`."""
+        """Allocate a row number that the table has never used. For `near`, see `take_rowid`."""
         while (number := self.take_rowid(storage_id, near)) is None:
             await self._reserve(storage_id)
         return number
 
     async def continue_rowids(self, storage_id: int, before: int) -> None:
-        """Let the row numbers of a storage, which has none yet, go on from where those of another are."""
+        """Start the row numbers of new storage where those of the storage `before` left off."""
         data = await self._coordinator.read_latest(codec.sequence_key(before))
         if data is not None:
             await update_position(self._coordinator, storage_id, lambda _: codec.decode_position(data))
 
     async def continue_rowids_after(self, storage_id: int, last: int) -> None:
-        """Let the row numbers of a storage, which has none yet, go on after a number."""
+        """Start the row numbers of new storage after `last`."""
         await update_position(self._coordinator, storage_id, lambda _: codec.Position(last, called=True))

@@ -1,8 +1,8 @@
-"""The way to a sequence's values, which the controller hands out in one order for all processes.
+"""Gives each process access to sequence values, which the controller hands out in one cluster-wide order.
 
-In the controller's process this is a function call. Another process has one request under way for each sequence, and
-all sessions that ask meanwhile share the next. It keeps no values, but for the spares of a statement with many rows. A
-temporary sequence stays with its session's process.
+In the controller's process, this is a function call. Any other process has at most one request in flight per sequence,
+and batches the sessions that ask meanwhile into the next request. It caches no values, except *spares*: values
+prefetched for a multi-row statement. A temporary sequence is served by its session's process.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 _ONE_BY_ONE: Final = 4
-"""A statement that does not know its rows allocates this many values singly, and then as many as it has used."""
+"""A statement with an unknown row count allocates this many values singly, then batches as large as its use so far."""
 _SPARE_NS: Final = 200_000_000
-"""Older spares are not used, so the values of a long statement stay near those of others."""
+"""The age at which spares expire, so that a long statement's values stay close to those of other sessions."""
 
 
 class _Action(enum.IntEnum):
@@ -52,11 +52,11 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
     action: _Action
     value: int
     count: int
-    """A number of values. For a position it is 1 if the value was handed out, and so in the answer."""
+    """A number of values. For a position, in the request and in the reply, it is 1 if `is_called`."""
 
 
 class SerialKey(msgspec.Struct, frozen=True, array_like=True):
-    """How a sequence's value becomes the key of a row."""
+    """Describes how to build a row's key from a sequence value."""
 
     prefix: bytes
     column: KeyColumn
@@ -76,18 +76,21 @@ class _Spare:
 
 
 class Spares:
-    """The values that one session has allocated ahead of its statement's rows."""
+    """The values that one session has prefetched for the rows of its statement."""
 
     __slots__ = ("by_storage", "rows")
 
     def __init__(self) -> None:
         self.by_storage: dict[int, _Spare] = {}
         self.rows = 0
-        """The number of rows whose defaults are still to be computed, where an INSERT knows it."""
+        """The number of rows whose defaults are still to be computed, if an INSERT knows it."""
 
 
 class SequenceStore:
-    """The sequences as one process sees them. Who allocates or sets has locked the sequence, but for `take`."""
+    """One process's access to sequences.
+
+    Except for `take`, callers that allocate or set must hold the sequence's lock.
+    """
 
     def __init__(self, coordinator: Coordinator, locks: TableLocks) -> None:
         self._coordinator = coordinator
@@ -95,7 +98,7 @@ class SequenceStore:
         self._store: Store | None = None
         self._peers: PeerGroup | None = None
         self._term = 0
-        """The controller's term in which `_reserves` were made."""
+        """The controller term in which `_reserves` were created."""
         self._reserves: dict[int, Reserve] = {}
         self._temporary: dict[int, Reserve] = {}
         self._queues: dict[int, deque[tuple[_Request, asyncio.Future[tuple[int, int]]]]] = {}
@@ -103,7 +106,7 @@ class SequenceStore:
         self._numbers = count(1)
 
     def join(self, store: Store, peers: PeerGroup) -> None:
-        """Take part in a membership. Without one, only stored positions can be read."""
+        """Connect to the cluster membership. Without it, only stored positions can be read."""
         self._store, self._peers = store, peers
         peers.membership.calls.answer(SEQUENCE, self._on_request)
         store.services.leaders.sql.next_key = self._next_key
@@ -147,7 +150,7 @@ class SequenceStore:
         return spare.next - sequence.increment
 
     def allocates_at(self, shard: Shard, spares: Spares, statement_us: int, sequence: Sequence) -> bool:
-        """Whether a session's next value takes a message to the process that leads a shard."""
+        """Whether fetching a session's next value needs a message to the process that leads `shard`."""
         if self._store is None or sequence.temporary_session:
             return False
         spare = spares.by_storage.get(sequence.storage_id)
@@ -164,7 +167,7 @@ class SequenceStore:
         lock: Callable[[Serial], Awaitable[int | None]],
         sequence: Sequence,
     ) -> None:
-        """Let the message of `lock` fetch the value that `next` will give. Requires: `allocates_at`."""
+        """Fetch the value for `next` in the same message as the `lock` request. Requires: `allocates_at`."""
         assert self._peers is not None, "sessions of stale reads allocate nothing"
         value = await lock(Serial(shard, pack((sequence, key))))
         if value is not None:
@@ -175,7 +178,7 @@ class SequenceStore:
         self._spares[spares] = None
 
     def give_up(self, spares: Spares) -> list[asyncio.Future[Any]]:
-        """Give a session's spares back, and return the futures of the controller's answers."""
+        """Give a session's spares back, and return the futures of the controller's replies."""
         answers = [self._give_back(spare) for spare in spares.by_storage.values()]
         spares.by_storage.clear()
         self._spares.pop(spares, None)
@@ -191,12 +194,12 @@ class SequenceStore:
                 self._give_back(spares.by_storage[sequence.storage_id])
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
-        """Many values for one statement: the first, and how many there are, which may be fewer. Raises: 2200H."""
+        """Allocate up to `wanted` values for one statement, and return (first value, count). Raises: 2200H."""
         self._recall(sequence)
         return await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
 
     def give_back(self, sequence: Sequence, first: int, values: int) -> asyncio.Future[Any] | None:
-        """See `Reserve.give_back`. Returns the future of the controller's answer, if that is another process."""
+        """See `Reserve.give_back`. Returns the future of the controller's reply, if that is another process."""
         reserve = self._reserve_of(sequence)
         if reserve is None:
             return self._send(_Request(0, sequence, _Action.GIVE_BACK, first, values))
@@ -209,16 +212,16 @@ class SequenceStore:
         await self._ask(sequence, _Action.SET, value, int(called))
 
     async def position(self, sequence: Sequence) -> codec.Position:
-        """Return what `SELECT last_value, is_called` shows. Values that are only reserved count as not yet given."""
+        """The position that `SELECT last_value, is_called` shows. Values that are only reserved count as unissued."""
         self._recall(sequence)
         last, called = await self._ask(sequence, _Action.POSITION, 0, 0)
         return codec.Position(last, bool(called))
 
     async def place(self, storage_id: int, position: codec.Position) -> None:
-        """Write where a new storage begins."""
+        """Store the initial position of a new storage id."""
         await update_position(self._coordinator, storage_id, lambda _: position)
 
-    # ---- the way to the controller ---------------------------------------------------------------
+    # ---- requests to the controller --------------------------------------------------------------
 
     async def _ask(self, sequence: Sequence, action: _Action, value: int, values: int) -> tuple[int, int]:
         request, reserve = _Request(0, sequence, action, value, values), self._reserve_of(sequence)
@@ -252,13 +255,13 @@ class SequenceStore:
             try:
                 value, left = await peers.membership.calls.to_controller(SEQUENCE, request)
             except DatabaseError as error:
-                for _ in together:  # values that could not be given back are a gap
+                for _ in together:  # values that could not be given back leave a gap
                     _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))
                 continue
             if head.action is not _Action.ALLOCATE:
                 _settle(queue.popleft()[1], (value, left))
                 continue
-            while left:  # who gets nothing stays in the queue
+            while left:  # requests that get no value stay queued
                 request, answer = queue.popleft()
                 share = min(request.count, left)
                 _settle(answer, (value, share))
@@ -268,7 +271,7 @@ class SequenceStore:
     # ---- the controller --------------------------------------------------------------------------
 
     def _reserve_of(self, sequence: Sequence) -> Reserve | None:
-        """The reserve of a sequence whose values this process may hand out at this moment."""
+        """The reserve of a sequence, or None if this process may not currently hand out its values."""
         store, reserves = self._store, self._temporary
         if store is not None and not sequence.temporary_session:
             term, reserves = store.services.authority.leased_term(), self._reserves

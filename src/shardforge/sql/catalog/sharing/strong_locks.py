@@ -1,8 +1,9 @@
-"""The strong table locks of this process's transactions, which every process has to grant.
+"""Acquires strong table locks for this process's transactions. Every process must grant such a lock.
 
-A request allocates a timestamp as its ticket, and stands in the table's queue of each process in the order of tickets.
-It takes the lock in all processes or in none: if one refuses, the others take their grants back and keep its place. So
-a request that waits holds nothing, two requests never hold a part each, and a holder can still go ahead of the queue.
+A request allocates a timestamp as its ticket, and each process queues the table's requests in ticket order. The lock is
+taken in all processes or in none: if one refuses, the others revoke their grants and keep the request's queue position.
+A waiting request therefore holds nothing, two requests never each hold part of a lock, and an existing holder can still
+jump the queue.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class _Holding:
 
 
 class StrongLocks:
-    """Takes the table locks that all processes have to know of."""
+    """Acquires and releases the table locks that all processes must know about."""
 
     def __init__(self, catalog: CatalogStore, peers: PeerGroup) -> None:
         self._catalog = catalog
@@ -71,7 +72,7 @@ class StrongLocks:
         refusal: Exception | None,
         began_us: int,
     ) -> None:
-        """Lock a table in all processes. The catalog then has all that earlier holders have committed."""
+        """Lock a table in all processes. On return, the catalog includes all DDL that earlier holders committed."""
         if not self._peers.others:
             before = owner.held.get(table, 0)
             granted = False
@@ -87,12 +88,12 @@ class StrongLocks:
         if refusal is not None and self._locks.is_blocked(owner, table, mode):
             raise refusal
         timestamp = await self._catalog.coordinator.oracle.next()
-        # Behind a waiter that waits for this owner, the owner would wait for itself.
+        # Jump the queue if a waiter is blocked by this owner. Queueing behind it would deadlock.
         ticket = -self._locks.is_awaited(owner, table), timestamp
         await self._wait(Waiter(owner, table, mode, began_us, ticket), timeout_ms, refusal)
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
-        """Return when the present holders in all processes that conflict with `mode` have given the table up."""
+        """Wait until the current holders in all processes that conflict with `mode` have released the table."""
         ticket = 0, await self._catalog.coordinator.oracle.next()
         await self._wait(Waiter(owner, table, mode, owner.began_us, ticket, outlasts=True), timeout_ms, None)
         self.released(owner)
@@ -124,8 +125,8 @@ class StrongLocks:
         holding.asking = self._peers.tasks.spawn(self._ask(holding, waiter, refusal))
 
     async def _ask(self, holding: _Holding, waiter: Waiter, refusal: Exception | None) -> None:
-        """Go on until the waiter has its lock or its error."""
-        if waiter.owner.releasing is not None:  # a release that a request has overtaken would be ignored
+        """Keep requesting until the waiter gets its lock or fails."""
+        if waiter.owner.releasing is not None:  # a release that arrives after a later request would be ignored
             await asyncio.wait({waiter.owner.releasing})
         try:
             if waiter.outlasts:
@@ -140,13 +141,13 @@ class StrongLocks:
             waiter.fail(error)
 
     async def _take(self, holding: _Holding, waiter: Waiter) -> bool:
-        """Take the lock in all processes, in this one last; False: one of them has refused."""
+        """Take the lock in all processes, this one last. Returns False if any of them refuses."""
         membership = self._peers.membership
         while self._locks.is_free(waiter):
             answers = await self._round(holding, waiter, Step.TAKE)
             if not all(answers.values()):
                 break
-            await self._catalog.catch_up()  # earlier holders may have committed what has not been announced yet
+            await self._catalog.catch_up()  # earlier holders may have unannounced commits
             if all(
                 incarnation in answers or incarnation == membership.incarnation for incarnation in membership.roster
             ):
@@ -167,7 +168,7 @@ class StrongLocks:
         return await self._peers.ask(REQUEST, request)
 
     def released(self, owner: LockOwner) -> None:
-        """Tell the other processes what a `shared` owner still holds."""
+        """Notify the other processes of the locks that a `shared` owner still holds."""
         holding = self._holdings[owner]
         if not holding.held():
             del self._holdings[owner]
@@ -182,7 +183,7 @@ class StrongLocks:
         return Standing(next(self._numbers), self._catalog.position, serials, held)
 
     async def _on_newcomer(self, _incarnation: int, _: None) -> Standing:
-        """The membership has the caller in its roster before it passes a call on."""
+        """Report all locks to a joining process. The membership adds it to the roster before dispatching its call."""
         return self._standing(list(self._holdings.values()))
 
     async def _on_verdict(self, _incarnation: int, verdict: Verdict) -> None:
