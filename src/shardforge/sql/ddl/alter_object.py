@@ -1,6 +1,8 @@
-"""ALTER ... RENAME TO, SET SCHEMA and OWNER TO, of every kind of object.
+"""Implements ALTER ... RENAME TO, SET SCHEMA and OWNER TO for all kinds of objects.
 
-Definitions name objects by identity, so a rename changes only its object. A table's own expressions name its columns.
+Stored definitions refer to other objects by id, so a rename changes only the renamed object. The exception is a table's
+own expressions, which refer to its columns by name and must be rewritten when a column is renamed.
+
 Source: PostgreSQL 15, src/backend/commands/{alter,tablecmds}.c.
 """
 
@@ -66,7 +68,7 @@ _KIND: Final[dict[str, tuple[type, ...]]] = {
     "OBJECT_VIEW": (View,),
     "OBJECT_MATVIEW": (Table,),
     "OBJECT_SEQUENCE": (Sequence,),
-    "OBJECT_FOREIGN_TABLE": (),  # there are none, but IF EXISTS may name one
+    "OBJECT_FOREIGN_TABLE": (),  # foreign tables cannot exist, but IF EXISTS may name one
     "OBJECT_INDEX": (IndexRelation, Table, View, Sequence),
 }
 _TAG = {
@@ -104,7 +106,7 @@ _ROUTINES = ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AG
 
 
 def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | None:
-    """The relation that an ALTER names; None (and a notice) when it is absent and may be."""
+    """Resolve the target relation of an ALTER. With IF EXISTS, a missing one yields a notice and None."""
     found = find(ddl, node["relation"])
     if found is None:
         text = f'relation "{shown(*range_name(ddl, node["relation"]))}" does not exist'
@@ -120,7 +122,7 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | No
 
 
 async def rename(ddl: Ddl, node: Node) -> str:
-    """RENAME of a relation, column, constraint, type, schema, database or role."""
+    """Execute ALTER ... RENAME for any kind of object."""
     kind, name = node["renameType"], checked_name(node["newname"])
     if kind == "OBJECT_COLUMN":
         await _rename_column(ddl, node, name)
@@ -182,7 +184,7 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
 
 async def _rename_with_descendants(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
-    for relation in (found, *members):  # before any change: one of them may get a child meanwhile
+    for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     await _rename_column_of(ddl, found, node["subname"], name)
     for member in members:
@@ -222,7 +224,7 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
     if not isinstance(found, Table):
         raise refuse_kind(found, "table")
     members = renamed_along(ddl, found, node)
-    for relation in (found, *members):  # before any change: one of them may get a child meanwhile
+    for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     await _rename_constraint_of(ddl, found, node["subname"], name)
     for member in members:
@@ -230,7 +232,7 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
 
 
 async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> None:
-    """Rename a constraint of a table, and a check of its partitions too."""
+    """Rename a table's constraint. CHECK and NOT NULL constraints are also renamed in its partitions."""
     table = not_null.with_names(ddl, await ddl.lock_exclusively(found))
     names = table.constraint_names()
     if old not in names:
@@ -259,7 +261,7 @@ async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> 
 
 
 async def alter_schema(ddl: Ddl, node: Node) -> str:
-    """ALTER ... SET SCHEMA; owned sequences move along."""
+    """Execute ALTER ... SET SCHEMA. Owned sequences move with their table."""
     kind = node["objectType"]
     if kind in _TYPES:
         await move_type(ddl, strings(node["object"]["List"]["items"]), node["newschema"], _TYPES[kind])
@@ -286,7 +288,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
     schema = ddl.catalog.schema_for_lookup(node["newschema"], ddl.search_path)
     relation: Any = await ddl.lock_exclusively(found)
     if isinstance(relation, Sequence) and relation.owned_by is not None:
-        table = ddl.existing_table(relation.owned_by[0])  # an owned sequence goes with its table
+        table = ddl.existing_table(relation.owned_by[0])  # an owned sequence is dropped with its table
         raise QueryError(
             "cannot move an owned sequence into another schema",
             "0A000",
@@ -308,13 +310,13 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
 
 
 async def alter_owner(ddl: Ddl, node: Node) -> str:
-    """ALTER SCHEMA, DATABASE, TYPE and DOMAIN OWNER TO (a relation's comes as ALTER TABLE)."""
+    """Execute ALTER ... OWNER TO for objects other than relations, for which the parser produces ALTER TABLE."""
     kind, owner = node["objectType"], ddl.role(node["newowner"])
     name = node["object"].get("String", {}).get("sval", "")
     if kind == "OBJECT_SCHEMA":
         schema = ddl.catalog.schema_for_lookup(name, ddl.search_path)
         if schema.name in SYSTEM_SCHEMAS and owner.id != schema.owner:
-            raise unsupported("ALTER SCHEMA ... OWNER TO of a schema of the system")
+            raise unsupported("ALTER SCHEMA ... OWNER TO for a system schema")
         await ddl.put(replace(schema, owner=owner.id))
     elif kind == "OBJECT_DATABASE":
         await ddl.put(replace(database_named(ddl, name), owner=owner.id))

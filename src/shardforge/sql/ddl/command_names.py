@@ -1,4 +1,4 @@
-"""The names of commands, as errors and the audit log give them. PURE.
+"""Derives the command name of a statement, for error messages and the audit log. PURE.
 
 Source: PostgreSQL 15, CreateCommandTag (src/backend/tcop/utility.c).
 """
@@ -43,7 +43,7 @@ _NAMES: Final = {
     "VariableShowStmt": "SHOW",
     "ViewStmt": "CREATE VIEW",
 }
-"""The commands whose parse nodes do not spell their names."""
+"""Commands whose name cannot be derived from the name of the parse node."""
 _BY_FIELD: Final = {
     "ClosePortalStmt": ("portalname", "CLOSE CURSOR", "CLOSE CURSOR ALL"),
     "CreateFunctionStmt": ("is_procedure", "CREATE PROCEDURE", "CREATE FUNCTION"),
@@ -53,7 +53,7 @@ _BY_FIELD: Final = {
     "GrantStmt": ("is_grant", "GRANT", "REVOKE"),
     "VacuumStmt": ("is_vacuumcmd", "VACUUM", "ANALYZE"),
 }
-"""A field, the name with it, and the name without it."""
+"""Commands whose name depends on a field: (field, name if it is set, name otherwise)."""
 _BY_OBJECT: Final = {
     "AlterFunctionStmt": ("ALTER", "objtype"),
     "AlterObjectSchemaStmt": ("ALTER", "objectType"),
@@ -64,7 +64,7 @@ _BY_OBJECT: Final = {
     "DropStmt": ("DROP", "removeType"),
     "RenameStmt": ("ALTER", "renameType"),
 }
-"""A verb, and the field with the kind of object."""
+"""Commands named after the kind of object: (verb, field that holds the kind)."""
 _HOLDERS: Final = {"OBJECT_TABCONSTRAINT": "TABLE", "OBJECT_DOMCONSTRAINT": "DOMAIN", "OBJECT_ATTRIBUTE": "TYPE"}
 _OF_TRANSACTIONS: Final = {"START": "START TRANSACTION", "ROLLBACK TO": "ROLLBACK", "PREPARE": "PREPARE TRANSACTION"}
 

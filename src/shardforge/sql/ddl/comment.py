@@ -1,4 +1,4 @@
-"""COMMENT ON.
+"""Implements COMMENT ON.
 
 Source: PostgreSQL 15, src/backend/commands/comment.c.
 """
@@ -50,7 +50,7 @@ def _put[K](comments: dict[K, str], key: K, text: str | None) -> dict[K, str]:
 
 
 async def comment(ddl: Ddl, node: Node) -> str:
-    """COMMENT ON an object; an empty text removes the comment."""
+    """Execute COMMENT ON. An empty string removes the comment."""
     kind, target = node["objtype"], node["object"]
     text = node.get("comment") or None
     if kind in KINDS:

@@ -1,11 +1,11 @@
-"""The context of a DDL statement: its locks, its changes and its names.
+"""Defines `Ddl`, which tracks the locks, catalog changes and names of one DDL statement.
 
-`Ddl.apply` is the only place where descriptors are written. It puts an object's row and the rows of its names
-into the session's transaction, and moves the session to an overlay snapshot, so that the next step sees the change.
+Only `Ddl.apply` writes descriptors. It writes the rows for an object and its names into the session's transaction, then
+switches the session to an overlay snapshot of the catalog, so that the next step sees the change.
 
-Invariant: no two transactions change one object at the same time. A relation is locked before its descriptor is read
-for a change, mostly in the mode that PostgreSQL takes. Other objects are locked when they are about to change: see
-`OutdatedError`.
+Invariant: no two transactions change the same object concurrently. A relation is locked before its descriptor is read
+for update, usually in the same mode as in PostgreSQL. Other objects are locked only just before they are changed, and
+`OutdatedError` is raised if they have changed since they were read.
 """
 
 from __future__ import annotations
@@ -60,9 +60,10 @@ _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))
 
 
 class OutdatedError(TransactionError):
-    """Another transaction has changed or dropped an object after the statement had read it.
+    """Another transaction changed or dropped an object after this statement read it.
 
-    The statement holds the object's lock now, so `execute_ddl` can run it again. `message` is for when it cannot.
+    The statement now holds the object's lock, so `execute_ddl` can retry it. The client sees `message` only if a retry
+    is not possible.
     """
 
     def __init__(
@@ -72,40 +73,40 @@ class OutdatedError(TransactionError):
 
 
 class Ddl:
-    """One DDL statement under way."""
+    """The state of one executing DDL statement."""
 
     def __init__(self, ctx: DdlContext, text: str = "", *, repeated: bool = False) -> None:
-        """`repeated`: the caller begins the statement again after an OutdatedError, if nothing is applied."""
+        """`repeated` means that the caller retries on OutdatedError, provided no change has been applied yet."""
         self._repeated = repeated
         self.ctx = ctx
         self.text = text
-        """The statement, for the positions of errors."""
+        """The statement's text, used to compute error positions."""
         self.transaction = ctx.transaction
         self.store = ctx.store
         self.inside: tuple[str, ...] = ()
-        """The schema whose elements are being made; their names are looked up there first."""
+        """The schema whose elements CREATE SCHEMA is creating. It is searched first."""
         self.former: dict[int, Descriptor | None] = {}
-        """What the objects that the statement has changed were before it."""
+        """The descriptors of changed objects as they were before the statement, by oid."""
         self.restarts_identity = False
         """Whether the statement is a TRUNCATE that restarts sequences."""
         self.has_applied = False
         self.changed_columns: dict[int, set[str]] = {}
-        """The columns that have got other values, by their tables. The statement ends with `verify_changed`."""
+        """Names of the columns whose values changed, by table. `verify_changed` checks them at statement end."""
         self.before = ctx.catalog
         """The catalog just before the statement's first change."""
         self.changes: list[Change] = []
         self._read = ctx.catalog
-        """The catalog in which the statement has read the objects that it has not locked."""
+        """The catalog snapshot from which the statement read the objects that it has not locked."""
         self._permitted = False
 
     @property
     def may_repeat(self) -> bool:
-        """Whether an OutdatedError makes the statement begin again, and not fail."""
+        """Whether an OutdatedError would cause a retry rather than fail the statement."""
         return self._repeated and not self.has_applied
 
     @property
     def catalog(self) -> CatalogSnapshot:
-        """The catalog as changed so far."""
+        """The catalog, including the changes applied so far."""
         return self.ctx.catalog
 
     @property
@@ -115,7 +116,7 @@ class Ddl:
 
     @property
     def search_path(self) -> tuple[str, ...]:
-        """The session's path; with its temporary schema once there is one, made in this statement or not."""
+        """The search path, including the session's temporary schema even if this statement created it."""
         return self.ctx.catalog.session_path((*self.inside, *self.ctx.search_path), self.ctx.session_id)
 
     @property
@@ -126,11 +127,11 @@ class Ddl:
 
     @property
     def current_role(self) -> Role:
-        """The role that runs the statement. Raises: 42704 when it has gone."""
+        """The role that runs the statement. Raises: 42704 if it has been dropped."""
         return self.role({"roletype": "ROLESPEC_CURRENT_ROLE"})
 
     def role(self, node: Node) -> Role:
-        """The role of a RoleSpec. Raises: 42704."""
+        """Resolve a RoleSpec node. Raises: 42704."""
         kind = node.get("roletype", "ROLESPEC_CSTRING")
         if kind == "ROLESPEC_SESSION_USER":
             name = self.ctx.session_user
@@ -144,34 +145,34 @@ class Ddl:
         return role
 
     def notice(self, message: str, sqlstate: str = "00000", *, detail: str = "") -> None:
-        """A NOTICE to the client."""
+        """Send a NOTICE to the client."""
         self.ctx.notice("NOTICE", sqlstate, message, detail=detail)
 
     def forbid_in_block(self, statement: str) -> None:
-        """25001 inside a transaction block."""
+        """Raise 25001 if the session is in a transaction block."""
         if self.ctx.in_block:
             raise TransactionError(f"{statement} cannot run inside a transaction block", "25001")
 
     async def new_oid(self) -> int:
-        """An oid for a new object."""
+        """Allocate an oid for a new object."""
         return await self.store.new_oid()
 
     async def new_row_type(self) -> int:
-        """An oid for the row type of a new table or view; the array type over it has the next."""
+        """Allocate the oid of a new table's or view's row type. Its array type uses the following oid."""
         return ROW_OIDS.start + 2 * await self.store.new_oid()
 
     @property
     def alone(self) -> bool:
-        """Whether the statement is all of its transaction so far, and no BEGIN came before it."""
+        """Whether the statement is the first work of an implicit READ COMMITTED transaction."""
         begun = self.ctx.in_block or self.ctx.lock_owner.held or self.transaction.has_written
         return not begun and self.transaction.isolation is Isolation.READ_COMMITTED
 
     def is_committed(self, table: Table) -> bool:
-        """Whether others know the table: this transaction has not made it."""
+        """Whether the table is visible to other transactions, that is, was not created by this one."""
         return self.store.current(self.catalog.database.name).table_by_id(table.id) is not None
 
     def writes_inside(self, table: Table) -> bool:
-        """Whether new rows and entries of the table go into this transaction, as its snapshot would not show others."""
+        """Whether backfill must write in this transaction, whose fixed snapshot would hide separate commits."""
         return self.transaction.kept_snapshot is not None and not self.is_committed(table)
 
     # ---- locks -----------------------------------------------------------------------------------
@@ -179,10 +180,10 @@ class Ddl:
     async def lock[Object: Table | View | Sequence](
         self, table: Object, mode: TableLockMode, *, nowait: bool = False, as_read: bool = False
     ) -> Object:
-        """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03.
+        """Lock a relation and return its latest descriptor. Raises: 42P01 if it was dropped; 55P03.
 
-        If another transaction has changed it, the statement is retried where it may be. `as_read`: or else it fails.
-        It is also retried if the user has lost a role meanwhile, because rights are checked before the wait.
+        If another transaction changed it, the statement is retried if possible. Otherwise it fails only with `as_read`.
+        It is also retried if the user lost a role during the wait, because privileges were checked before the wait.
         """
         held, access = self.ctx.lock_owner.held, self.ctx.access
         read = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
@@ -201,7 +202,7 @@ class Ddl:
         return locked
 
     async def _take_turn(self, table: Table | View | Sequence, *, nowait: bool) -> None:
-        """Wait for others that change the table under SHARE. This comes before SHARE, so that they can write to it."""
+        """Serialize with other DDL that runs under SHARE. Done before taking SHARE, which would block its writes."""
         await self.store.locks.acquire(
             self.ctx.lock_owner,
             builders_key(table.id),
@@ -213,11 +214,11 @@ class Ddl:
         )
 
     async def outlast(self, table: Table) -> None:
-        """Return when the transactions have ended that use a table now. Others go on using it meanwhile."""
+        """Wait for the transactions that currently use the table to end, without blocking new ones."""
         await self._outlast(table, TableLockMode.ACCESS_EXCLUSIVE)
 
     async def outlast_writers(self, table: Table) -> None:
-        """As `outlast`, but transactions that have only read the table are not waited for."""
+        """Like `outlast`, but do not wait for transactions that have only read the table."""
         await self._outlast(table, TableLockMode.SHARE)
 
     async def _outlast(self, table: Table, mode: TableLockMode) -> None:
@@ -225,7 +226,7 @@ class Ddl:
         await self.store.locks.outlast(owner, table.id, mode, timeout_ms, private=self._is_private(self.change(table)))
 
     async def hold[Held: Schema | Routine | Role | Database](self, found: Held, mode: TableLockMode) -> Held:
-        """`lock` for schemas, routines, roles and databases. Raises: 42704 when it has gone meanwhile."""
+        """Like `lock`, for a schema, routine, role or database. Raises: 42704 if it was dropped."""
         change = self.change(found)
         await self.acquire(change, mode, found.name)
         now: Any = self.current(change)
@@ -235,7 +236,7 @@ class Ddl:
         return held
 
     async def acquire(self, about: Change, mode: TableLockMode, name: str, *, nowait: bool = False) -> None:
-        """Lock an object of any kind, and see the catalog as of then."""
+        """Lock an object of any kind, then refresh the catalog snapshot."""
         key, private = lock_key(about.kind, about.id, self.database_id), self._is_private(about)
         owner, timeout_ms = self.ctx.lock_owner, self.transaction.lock_timeout_ms
         await self.store.locks.acquire(
@@ -244,28 +245,28 @@ class Ddl:
         self.ctx.catalog = self.store.refresh(self.ctx.catalog)
 
     def _is_private(self, about: Change) -> bool:
-        """Whether no session of another process can use an object, because it is temporary or not committed."""
+        """Whether an object is invisible to other processes, because it is temporary or uncommitted."""
         committed = self.store.current(self.catalog.database.name)
         found = self.current(about, committed)
         return found is None or self.store.is_temporary_here(found, committed)
 
     def strongest_lock(self, table: Table) -> TableLockMode:
-        """The strongest mode in which this transaction has locked a table. Its partitions and children need no more."""
+        """The strongest lock mode that this transaction holds on a table. It also suffices for descendants."""
         return modes_of(self.ctx.lock_owner.held[table.id])[-1]
 
     def admits_writers(self, table: Table) -> bool:
-        """Whether others may write to the table beside this statement, which then holds a weaker lock."""
+        """Whether other transactions may be writing to the table, because we do not hold ACCESS EXCLUSIVE on it."""
         locks, owner = self.store.locks, self.ctx.lock_owner
         return not locks.holds(owner, table.id, TableLockMode.ACCESS_EXCLUSIVE)
 
     async def lock_exclusively[Object: Table | View | Sequence](self, table: Object) -> Object:
-        """`lock` in ACCESS EXCLUSIVE mode, as most of ALTER and DROP."""
+        """Lock in ACCESS EXCLUSIVE mode, which most forms of ALTER and DROP need."""
         return await self.lock(table, TableLockMode.ACCESS_EXCLUSIVE)
 
     # ---- changes ---------------------------------------------------------------------------------
 
     def change(self, descriptor: Descriptor, *, gone: bool = False) -> Change:
-        """The change that makes `descriptor` current, or removes it."""
+        """Build the change that stores `descriptor`, or with `gone` removes it."""
         if isinstance(descriptor, (Table, View, Sequence)):
             kind, database = "relation", self.database_id
         elif isinstance(descriptor, UserType):
@@ -277,7 +278,7 @@ class Ddl:
         elif isinstance(descriptor, NamedObject):
             kind, database = KIND_OF[type(descriptor)], self.database_id
         elif isinstance(descriptor, Schema):
-            if not descriptor.database_id:  # a schema of the system is stored from its first change on
+            if not descriptor.database_id:  # a system schema is not stored until it is first changed
                 descriptor = replace(descriptor, database_id=self.database_id)
             kind, database = "schema", descriptor.database_id
         else:
@@ -297,7 +298,7 @@ class Ddl:
         return revised
 
     def existing_table(self, oid: int) -> Table:
-        """The table as this statement has left it so far. A lock or a dependency must guarantee that it exists."""
+        """Return the table with the changes so far. A lock or a dependency must guarantee that it exists."""
         table = self.catalog.table_by_id(oid)
         assert table is not None, "the table cannot have been dropped"
         return table
@@ -308,7 +309,7 @@ class Ddl:
 
     @contextmanager
     def permitted(self) -> Iterator[None]:
-        """Suspend ownership checks: the statement has checked the rights that it needs."""
+        """Suspend ownership checks, for a statement that has already checked the privileges it needs."""
         before, self._permitted = self._permitted, True
         try:
             yield
@@ -316,17 +317,17 @@ class Ddl:
             self._permitted = before
 
     def _checked(self, change: Change) -> Change:
-        """The change with the rights that the object gets. Raises: 42501."""
+        """Check ownership and return the change with the object's privileges filled in. Raises: 42501."""
         old, new = self.current(change), change.descriptor
         if self.ctx.access is not None and not self._permitted:
             ownership.check(self.ctx.access, old, new)
         return change if new is None else change._replace(descriptor=ownership.with_rights(self.catalog, old, new))
 
     async def apply(self, changes: Iterable[Change]) -> None:
-        """Write the changes into the transaction and let the session see them.
+        """Write the changes into the transaction and make them visible to the session.
 
-        Raises: 42P07 (or its kin) when a concurrent transaction took a name first, 42704 when it dropped a type,
-        OutdatedError when it changed one of the objects or dropped what they name, 42501, 55000 amid an upgrade.
+        Raises: 42P07 or similar if a concurrent transaction took a name first; 42704 if it dropped a type;
+        OutdatedError if it changed one of the objects or dropped one they reference; 42501; 55000 during an upgrade.
         """
         changes = tuple(changes)
         await self._exclude_others(changes)
@@ -358,7 +359,7 @@ class Ddl:
             if lock.key in taken and lock.value is not None:
                 holder = codec.decode_int(lock.value)
                 if not any(change.id == holder for change in changes):
-                    await self.store.catch_up()  # the client may go on to use the other object
+                    await self.store.catch_up()  # the client may use the existing object next
                     raise already_exists(taken[lock.key])
         for key in keys:
             value = writes[key]
@@ -373,7 +374,7 @@ class Ddl:
         self.ctx.audit_changes(former, changed, ((one, self.current(one, former)) for one in changes))
 
     async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
-        """Add the changes of the extensions that lose a member, and of the one whose script runs."""
+        """Add changes for extensions that lose a member, and for the extension whose script is running."""
         steps = [(self.current(one), one.descriptor) for one in changes if one.database_id == self.database_id]
         gone = {oid for old, new in steps for oid in members.objects_in(old).keys() - members.objects_in(new).keys()}
         for known in list(self.catalog.extensions) if gone or self.ctx.installing else ():
@@ -392,7 +393,7 @@ class Ddl:
         return changes
 
     async def _exclude_others(self, changes: Iterable[Change]) -> None:
-        """Let nobody else change these objects, or drop the schemas and roles that they begin to name."""
+        """Lock these objects against concurrent changes, and the objects that they newly reference against DROP."""
         held = self.ctx.lock_owner.held
         for change in changes:
             yield_point()
@@ -407,7 +408,7 @@ class Ddl:
             await self.keep(() if new is None else newly_named(known, new))
 
     async def keep(self, named: Iterable[tuple[str, int]]) -> None:
-        """Let nobody drop these objects, each a kind and an oid, before the transaction ends. Raises: OutdatedError."""
+        """Protect objects, given as (kind, oid), from DROP until the transaction ends. Raises: OutdatedError."""
         for kind, oid in sorted(named):
             await self._keep(kind, oid)
 
@@ -416,18 +417,18 @@ class Ddl:
             return
         named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)
         read = self.current(named, self._read)
-        if read is None and self.current(named) is None:  # it is made along with the object, or is an extension's
+        if read is None and self.current(named) is None:  # created by the same change, or an extension's
             return
         await self.acquire(named, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
         now = self.current(named)
-        # Schemas, roles and functions may change. Of a relation, the column that a view reads may have gone.
+        # Changes to schemas, roles and functions are harmless. A changed relation may have lost a column that we use.
         if now is None or (kind == "relation" and read is not None and now is not read and now != read):
             raise OutdatedError
         if isinstance(read, Routine) and isinstance(now, Routine) and len(now.operators) < len(read.operators):
-            raise OutdatedError  # the definition may call it by the operator that has gone
+            raise OutdatedError  # the definition may call the function through the dropped operator
 
     async def _keep_types(self, changes: Iterable[Change]) -> None:
-        """Let nobody drop a type that something begins to use, before this transaction has ended."""
+        """Protect the types that the changed objects newly use from DROP until the transaction ends."""
         for change in changes:
             new = change.descriptor
             for oid in sorted(_types_below(new) - _types_below(self.current(change))):
@@ -435,16 +436,16 @@ class Ddl:
                     await self._keep_row_type(oid, new)
                     continue
                 used = self.catalog.extensions.owner_of(oid) or self._type_or_object(oid)
-                if used is None:  # dropped while the statement waited for something else
+                if used is None:  # dropped while the statement waited for another lock
                     raise QueryError(f"type with OID {oid} does not exist", "42704")
                 await self.lock_type(used, TableLockMode.ACCESS_SHARE)
                 if self.ctx.access is not None and not isinstance(used, Extension | NamedObject):
                     self.ctx.access.require(used, "U")
 
     async def _keep_row_type(self, oid: int, user: Descriptor | None) -> None:
-        """Let nobody alter or drop the table or view whose row type an object begins to use."""
+        """Protect a table or view from ALTER and DROP when another object starts to use its row type."""
         row = self.catalog.row_type(oid) or self._read.row_type(oid)
-        if not isinstance(row, Table | View):  # it is made along with the object
+        if not isinstance(row, Table | View):  # created by the same change
             return
         if row.temporary_session and isinstance(user, Table | UserType) and user.schema_id != row.schema_id:
             raise unsupported(f'a permanent use of the row type of temporary relation "{row.name}"')
@@ -456,7 +457,7 @@ class Ddl:
     async def lock_type[Lockable: UserType | Extension | NamedObject](
         self, known: Lockable, mode: TableLockMode
     ) -> Lockable:
-        """`lock` for a type, an extension, or an object of text search. Raises: 42704 when it has gone meanwhile."""
+        """Like `lock`, for a type, an extension or a `NamedObject`. Raises: 42704 if it was dropped."""
         await self.acquire(self.change(known), mode, known.name)
         found: Any = self._type_or_object(known.id) or self.catalog.extensions.get(known.id)
         if found is None:
@@ -466,7 +467,7 @@ class Ddl:
         return now
 
     def current(self, change: Change, catalog: CatalogSnapshot | None = None) -> Descriptor | None:
-        """The descriptor, now or in `catalog`, of the object that a change is about."""
+        """Look up the object that a change refers to in `catalog`, by default the current one."""
         catalog = catalog or self.catalog
         if change.kind == "relation":
             found = catalog.relation_by_id(change.id)
@@ -487,9 +488,9 @@ class Ddl:
         return next((d for d in catalog.databases() if d.id == change.id), None)
 
     async def mark_dropped(self, table: Table, indexes: tuple[int, ...] = ()) -> None:
-        """Let the stored rows of a table (or of some of its indexes) be removed once this commits."""
+        """Schedule a table's data, or only that of the given indexes, for deletion after commit."""
         self.has_applied = True
-        # A marker of its own for each drop: one storage may lose several indexes one after the other.
+        # Each drop gets its own marker, because one storage may lose several indexes in succession.
         key = codec.dropped_key(await self.new_oid())
         dropped = codec.Dropped(table, indexes)
         await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
@@ -498,13 +499,13 @@ class Ddl:
     # ---- names -----------------------------------------------------------------------------------
 
     def ensure_free(self, schema: Schema, name: str) -> None:
-        """42P07 when the schema has a relation of that name, 42710 when it has a type."""
+        """Raise 42P07 if the schema has a relation with this name, or 42710 if it has such a type."""
         if self.catalog.relation_in(schema, name) is not None:
             raise QueryError(f'relation "{name}" already exists', "42P07")
         self.ensure_no_type(schema, name)
 
     async def claim_name(self, schema: Schema, name: str) -> bool:
-        """Let no other transaction make a relation of that name before this one has ended; false: one has."""
+        """Reserve a relation name until the transaction ends. Returns False if another transaction took it."""
         key = codec.name_key("relation", self.database_id, schema.id, name)
         [claimed] = await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         if claimed.value is not None:
@@ -512,7 +513,7 @@ class Ddl:
         return claimed.value is None
 
     def ensure_no_type(self, schema: Schema, name: str) -> None:
-        """42710 when a relation may not have that name because a type has it."""
+        """Raise 42710 if a type already has the name that a relation needs."""
         if self.catalog.type_in(schema, name) is not None:
             raise QueryError(
                 f'type "{name}" already exists',
@@ -522,13 +523,13 @@ class Ddl:
             )
 
     def free_name(self, schema: Schema, wanted: Iterable[str], taken: Iterable[str] = ()) -> str:
-        """The first of some names that is free in the schema and not in `taken`."""
+        """Return the first name in `wanted` that is neither used in the schema nor in `taken`."""
         used = set(taken)
         return next(n for n in wanted if n not in used and self.catalog.relation_in(schema, n) is None)
 
 
 def _types_below(descriptor: Descriptor | None) -> set[int]:
-    """The enums, domains and dictionaries that an object uses."""
+    """The oids of the user-defined types and text search dictionaries that an object uses."""
     if isinstance(descriptor, SearchConfiguration):
         return dictionaries_of(descriptor)
     if isinstance(descriptor, OperatorClass):
@@ -545,7 +546,7 @@ def _types_below(descriptor: Descriptor | None) -> set[int]:
 
 
 def already_exists(descriptor: Descriptor | StoredRelation) -> QueryError:
-    """The error for a name that is taken."""
+    """Build the error for a duplicate object name."""
     if isinstance(descriptor, (Table, View, Sequence)):
         return QueryError(f'relation "{descriptor.name}" already exists', "42P07")
     if isinstance(descriptor, NamedObject):

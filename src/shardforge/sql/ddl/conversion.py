@@ -1,6 +1,8 @@
-"""Gives the definitions of earlier releases their bindings (docs/internals/definitions.md#earlier-releases).
+"""Adds bindings to definitions stored by earlier releases.
 
-A job converts them. Until it has, they are bound by their names, so DDL that changes a name ends with `keep_meanings`.
+Bindings record which objects the names in a stored definition refer to
+(docs/internals/definitions.md#earlier-releases). A background job converts old definitions. Until then they are
+resolved by name, so DDL that changes a name ends by calling `keep_meanings`.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 
 Holder = Table | View | Routine | Domain | ExtendedStatistics | Publication
 _WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
-"""Release 0.5.0 has stored a WHEN with a whole row as it was typed."""
+"""Matches a whole-row reference. Release 0.5.0 stored a trigger's WHEN verbatim if it contained one."""
 
 
 def _former_parts(holder: object) -> list[View | Rule | Routine]:
@@ -63,7 +65,7 @@ def _is_as_typed(trigger: Trigger) -> bool:
 
 
 def _forms(holder: object) -> list[ClusterVersion]:
-    """The versions that a cluster needs to convert the definitions in a descriptor."""
+    """The cluster versions required to convert the definitions in a descriptor."""
     triggers = holder.triggers if isinstance(holder, Table | View) else ()
     found = [OLDEST] if _former_parts(holder) or any(map(_is_as_typed, triggers)) else []
     return found if all(map(has_bindings, all_expressions_of(holder))) else [*found, ClusterVersion.V0_7]
@@ -74,12 +76,12 @@ def _routine_forms(known: Known) -> list[ClusterVersion]:
 
 
 def may_need_conversion(holder: object) -> bool:
-    """Whether a descriptor may have a definition in an earlier form."""
+    """Whether a descriptor may contain a definition in the format of an earlier release."""
     return bool(_forms(holder))
 
 
 def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> list[Holder]:
-    """The objects of which that is true, and which a cluster of that version can convert."""
+    """The objects that may need conversion and that a cluster at `version` can convert."""
     keys = [one for one in ClusterVersion if one <= version]
     found = [*catalog.referring(keys, _forms), *catalog.routines_referring(keys, _routine_forms)]
     others = (
@@ -91,12 +93,12 @@ def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> l
 
 
 async def convert(ddl: Ddl, holder: Holder) -> list[str]:
-    """Convert the definitions of an object. Return those that no longer bind, which stay as they are."""
+    """Convert an object's definitions. Those that no longer bind are left unchanged and returned."""
     return await _Conversion(ddl, None).store(holder)
 
 
 async def keep_meanings(ddl: Ddl) -> None:
-    """Let the definitions without bindings mean what they have meant before the statement."""
+    """Convert the old definitions that this statement's renames affect, so that their meaning is preserved."""
     pairs = ((ddl.current(change, ddl.before), change.descriptor) for change in each(ddl.changes))
     changed = [(old, new) for old, new in pairs if old is not None and new is not None]
     renamed = [old for old, new in changed if _names(old) != _names(new) or _moved_operators(old, new)]
@@ -122,14 +124,14 @@ async def keep_meanings(ddl: Ddl) -> None:
 
 
 def _names(found: Descriptor) -> object:
-    """All that a text can know an object and its parts by."""
+    """All the names by which a definition's text can refer to an object or its parts."""
     parts = found.labels if isinstance(found, Enum) else fields_of(found) if isinstance(found, RowType) else ()
     keys = [index.name for index in found.indexes if index.constraint] if isinstance(found, Table) else ()
     return found.name, getattr(found, "schema_id", 0), [(part.id, part.name) for part in parts], keys
 
 
 def _moved_operators(old: Descriptor, new: Descriptor) -> set[str]:
-    """The names of a function's operators that have got another schema."""
+    """The names of a function's operators that have moved to another schema."""
     if not isinstance(old, Routine) or not isinstance(new, Routine):
         return set()
     schemas = {one.oid: one.schema_id for one in old.operators}
@@ -143,7 +145,7 @@ def _texts(part: View | Rule | Routine) -> tuple[str, ...]:
 
 
 class _Conversion:
-    """Converts by the names of the catalog `before`, or else of the current one."""
+    """Converts definitions, resolving names in the catalog `before`, or in the current one if it is None."""
 
     def __init__(self, ddl: Ddl, before: CatalogSnapshot | None) -> None:
         self._ddl = ddl
@@ -151,25 +153,25 @@ class _Conversion:
         self._unbound: list[str] = []
 
     async def store(self, holder: Holder) -> list[str]:
-        """Convert an object, and return the definitions that do not bind. Its readers continue meanwhile."""
+        """Convert and store an object without blocking readers. Returns the definitions that do not bind."""
         ddl, change = self._ddl, self._ddl.change(holder)
         new = self._converted(holder)
         if self._before is None and stores_bindings(ddl):
             new = with_expressions(new, ddl.catalog, partial(self._expression, holder))
         if new != holder:
-            # A writer that has encoded its rows for other columns or indexes would have to retry.
+            # If stored columns or indexes change, wait for writers, which would otherwise have to retry.
             waits = isinstance(new, Table) and isinstance(holder, Table) and new.stored() != holder.stored()
             mode = TableLockMode.SHARE_ROW_EXCLUSIVE if waits else TableLockMode.SHARE_UPDATE_EXCLUSIVE
             await ddl.acquire(change, mode, holder.name)
             now = ddl.current(change)
             if now is not holder:
                 return await self.store(now) if isinstance(now, Holder) else []
-            with ddl.permitted():  # it may be another role's
+            with ddl.permitted():  # another role may own it
                 await ddl.revise(new)
         return self._unbound
 
     def _converted(self, holder: Holder) -> Holder:
-        """The descriptor with its definitions converted."""
+        """Return the descriptor with its definitions converted."""
         ddl, self._unbound = self._ddl, []
         old = ddl.current(ddl.change(holder), self._before)
         known = _former_parts(old)
@@ -177,7 +179,7 @@ class _Conversion:
         def part[Part: (View, Rule, Routine)](
             found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]
         ) -> Part:
-            is_due = found.bindings is None and _texts(found) in map(_texts, known)  # else the statement has made it
+            is_due = found.bindings is None and _texts(found) in map(_texts, known)  # skip what this statement created
             return self._part(holder, found, what, bound) if is_due else found
 
         def query(found: View, what: str) -> View:
@@ -231,7 +233,7 @@ class _Conversion:
             return text
 
     def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
-        """The WHEN in the spelling of release 0.6.0, while the cluster cannot store its bindings."""
+        """Rewrite a verbatim WHEN into the format of release 0.6.0, if the cluster cannot store bindings yet."""
         if (
             self._before is not None
             or stores_bindings(self._ddl)
@@ -252,17 +254,18 @@ class _Conversion:
 
 
 def _converted_body(former_name: str, environment: BindEnvironment, routine: Routine) -> Routine:
-    """A body may qualify its parameters with the name that the routine had before the statement."""
+    """Bind a body under the routine's former name, which the body may use to qualify its parameters."""
     return replace(with_bindings(environment, replace(routine, name=former_name)), name=routine.name)
 
 
 def _path(
     ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule | Routine | None = None
 ) -> tuple[str, ...]:
-    """The search path for a text that has followed that of each caller.
+    """Choose a search path for an old definition that used to be resolved with each caller's path.
 
-    A routine's own setting comes first. Then come the schemas of the sequences, functions and extensions that the text
-    has named when it was made, the object's own schema, those of its tables, and the database's default path.
+    A routine's own search_path setting comes first. It is followed by the schemas of the sequences, functions and
+    extensions that the definition referenced when it was created, the object's own schema, the schemas of its tables,
+    and the database's default path.
     """
     own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
     usual = catalog.database.settings.get(0, {}).get("search_path", "public")

@@ -1,7 +1,7 @@
-"""CREATE DATABASE ... TEMPLATE: a new database with all that another one has.
+"""Copies the objects and rows of a template database for CREATE DATABASE ... TEMPLATE.
 
-The tables of the template are locked against writers meanwhile, so that their rows belong together. Objects and rows
-get new oids, as oids tell the tables of all databases apart.
+The template's tables are locked against writers during the copy, so that the copy is consistent. The copied objects get
+new oids and their rows are rewritten to match, because table oids are unique across all databases.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shardforge.sql.stored.reg_values import RegColumns
 
 
 def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
-    """All that users have made in a database."""
+    """Yield all user-created objects of a database."""
     yield from (schema for schema in inside.schemas() if schema.database_id)
     yield from inside.extensions
     yield from inside.types()
@@ -34,7 +34,7 @@ def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
 
 
 async def copy_database(ddl: Ddl, template: Database, database: Database) -> None:
-    """Put what the template has into the new database."""
+    """Copy the template's objects and rows into the new database."""
     inside = await _still(ddl, template)
     found = lasting(list(objects_of(inside)))
     oids = {0: 0, template.id: database.id}
@@ -59,7 +59,7 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
 
 
 async def _still(ddl: Ddl, template: Database) -> CatalogSnapshot:
-    """The template with every table locked against writers and other DDL."""
+    """Lock all tables of the template against writers and other DDL, and return its catalog."""
     locked: set[int] = set()
     while True:
         inside = ddl.store.current(template.name)
@@ -78,7 +78,7 @@ async def _still(ddl: Ddl, template: Database) -> CatalogSnapshot:
 
 
 async def _copy_rows(ddl: Ddl, old: Table, new: Table, keys: Keys) -> None:
-    """The rows and the entries of all indexes, as they are stored."""
+    """Copy a table's rows and index entries in their stored form."""
     writer = BulkWriter(ddl, codec.Dropped(new))
     ddl.transaction.begin_statement()
     for start, end in keys.spans:

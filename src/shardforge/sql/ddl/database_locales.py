@@ -1,4 +1,4 @@
-"""The locale of a new database: its template's, but for what the options of CREATE DATABASE say.
+"""Determines a new database's locale from its template and the options of CREATE DATABASE.
 
 Source: PostgreSQL 18, src/backend/commands/dbcommands.c (createdb).
 """
@@ -25,7 +25,7 @@ _SPELLINGS: Final = {"c": "C", "posix": "POSIX", "c.utf-8": "C.UTF-8", "c.utf8":
 
 
 def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping[str, str]) -> Database:
-    """The new database with its locale. Raises: 42809, 42P17, 22023, 55000, 0A000."""
+    """Return the new database with its locale fields set. Raises: 42809, 42P17, 22023, 55000, 0A000."""
     if "icu_rules" in given:
         raise unsupported("ICU_RULES")
     provider = PROVIDERS.get(given["locale_provider"].lower()) if "locale_provider" in given else template.provider
@@ -39,8 +39,9 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
     if provider == "i":
         version_of(order)
     elif order.startswith(FOR_LIBC):
-        ddl.notice(f"locale \"{collate}\" has ICU's order here, which may differ from the C library's")
-    # PostgreSQL insists on template0. But template1 seldom has the locale here that a script expects of it.
+        ddl.notice(f"locale \"{collate}\" uses ICU's sort order, which may differ from the C library's")
+    # PostgreSQL requires template0 for a different collation. We accept any template without tables, because our
+    # template1 rarely has the locale that a script expects.
     if order != template.text_order and any(ddl.store.current(template.name).tables()):
         raise QueryError(
             f"new collation ({locale or collate}) is incompatible with the collation of the template database"
@@ -55,7 +56,7 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
 def _with_letters(ddl: Ddl, database: Database, template: Database) -> Database:
     letters = letters_of(database.ctype, database.provider, database.locale)
     if letters != UNICODE_LETTERS and ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
-        raise too_early("the letters of the locale C", ClusterVersion.V0_7)
+        raise too_early("character classification by the C locale", ClusterVersion.V0_7)
     database, inside = replace(database, letters=letters), ddl.store.current(template.name)
     if letters != template.letters and any(inside.tables()):
         raise QueryError(
@@ -79,7 +80,7 @@ def _of_libc(given: Mapping[str, str], option: str, inherited: str) -> str:
 
 
 def _of_provider(given: Mapping[str, str], provider: str, template: Database) -> str:
-    """The locale of ICU or of the builtin provider."""
+    """The locale name for the ICU or builtin provider."""
     for name in ("icu", "builtin"):
         if f"{name}_locale" in given and provider != PROVIDERS[name]:
             raise QueryError(f"{name.upper()}_LOCALE cannot be specified unless locale provider is {name}", "42P17")

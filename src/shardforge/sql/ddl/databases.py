@@ -1,6 +1,6 @@
-"""CREATE, ALTER and DROP DATABASE; extensions.
+"""Implements CREATE, ALTER and DROP DATABASE.
 
-Source: PostgreSQL 15, src/backend/commands/dbcommands.c, extension.c.
+Source: PostgreSQL 15, src/backend/commands/dbcommands.c.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _connection_limit(arg: Node | None) -> int:
 
 
 async def _template(ddl: Ddl, name: str) -> Database:
-    """The database that is copied, which nobody drops or renames meanwhile. Raises: 3D000, 42501, OutdatedError."""
+    """Resolve the template and lock it against DROP and RENAME. Raises: 3D000, 42501, OutdatedError."""
     found = ddl.catalog.database_named(name)
     if found is None:
         raise QueryError(f'template database "{name}" does not exist', "3D000")
@@ -73,7 +73,7 @@ async def _template(ddl: Ddl, name: str) -> Database:
 
 
 async def create_database(ddl: Ddl, node: Node) -> str:
-    """CREATE DATABASE with all that its template has. Options that would mean another encoding: 0A000."""
+    """Execute CREATE DATABASE, copying the template. Raises: 0A000 for an encoding other than UTF-8."""
     ddl.forbid_in_block("CREATE DATABASE")
     name = checked_name(node["dbname"])
     owner, source, limit = ddl.owner, "template1", -1
@@ -135,7 +135,7 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
 
 
 async def refresh_collation_version(ddl: Ddl, node: Node) -> str:
-    """ALTER DATABASE ... REFRESH COLLATION VERSION. A database records none, because each index records its own."""
+    """ALTER DATABASE ... REFRESH COLLATION VERSION. A no-op, because versions are recorded per index."""
     database = database_named(ddl, node["dbname"])
     if ddl.ctx.access is not None:
         require_owner(ddl.ctx.access, database)
@@ -144,7 +144,7 @@ async def refresh_collation_version(ddl: Ddl, node: Node) -> str:
 
 
 async def drop_database(ddl: Ddl, node: Node) -> str:
-    """DROP DATABASE with all that it holds. FORCE ends its sessions first."""
+    """Drop a database and all its contents. FORCE terminates its sessions first."""
     ddl.forbid_in_block("DROP DATABASE")
     name = node["dbname"]
     database = ddl.catalog.database_named(name)
@@ -162,13 +162,13 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
     force = bool(options_by_name(node.get("options", []), ("force",)))
     check_no_slots(ddl.store.current(name).objects)
     await _take_from_users(ddl, database, force=force)
-    await ddl.store.catch_up()  # the last sessions may have made temporary tables meanwhile
+    await ddl.store.catch_up()  # the last sessions may have created temporary tables
     inside = ddl.store.current(name)
     for table in inside.tables():
         await ddl.mark_dropped(table)
     changes = [ddl.change(database, gone=True)]
     changes += ddl.store.contents(name)
-    with ddl.permitted():  # the owner of a database drops all that is in it, whoever owns that
+    with ddl.permitted():  # the database's owner may drop its contents regardless of who owns them
         await ddl.apply(changes)
     return "DROP DATABASE"
 
@@ -185,7 +185,7 @@ async def rename_database(ddl: Ddl, old: str, new: str) -> None:
 
 
 async def _take_from_users(ddl: Ddl, database: Database, *, force: bool = False) -> None:
-    """Keep logins out until the transaction ends. Raises: 42501; 55006 if sessions stay; OutdatedError."""
+    """Block logins until the transaction ends. Raises: 42501; 55006 if sessions remain; OutdatedError."""
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(database)
     if await ddl.hold(database, TableLockMode.ACCESS_EXCLUSIVE) != database:

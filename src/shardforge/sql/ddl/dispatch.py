@@ -1,6 +1,6 @@
-"""Which function carries out which DDL statement, and what is refused by name.
+"""Dispatches each DDL statement to its handler, and rejects unsupported statements by name.
 
-Adding a statement: a function `(ddl, node) -> command tag` in a module of this package, and a line in `_STATEMENTS`.
+To add a statement, write a function `(ddl, node) -> command tag` in this package and list it in `_STATEMENTS`.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ from shardforge.sql.ddl.views.statements import create_view
 
 Run = Callable[[Ddl, Node], Awaitable[str]]
 ATTEMPTS_MAX: Final = 1000
-"""A statement keeps the locks of its earlier attempts, so it needs one more only for each object that others change."""
+"""Retry limit. Locks are retained across attempts, so each concurrently changed object costs at most one retry."""
 
 
 async def _create_schema(ddl: Ddl, node: Node) -> str:
@@ -168,15 +168,15 @@ async def _run(ddl: Ddl, statement: Node) -> str:
 
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
-    """Carry out a DDL statement in the session's transaction; returns the command tag. `text`: see `Ddl`."""
-    yield_point()  # a script may have many, and each copies the catalog's indexes
+    """Execute a DDL statement in the session's transaction and return its command tag. For `text`, see `Ddl`."""
+    yield_point()  # a script may contain many statements, and each copies the catalog's indexes
     if "LockStmt" not in node and "CheckPointStmt" not in node and ctx.store.peers.others:
-        await ctx.store.catch_up()  # it may depend on objects that it does not lock, such as others' temporary ones
+        await ctx.store.catch_up()  # it may depend on objects it does not lock, such as others' temporary tables
     return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
 
 
 async def on_current_catalog[T](ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
-    """The result of some DDL, which begins again while it meets an OutdatedError before its first change."""
+    """Run `work` as a DDL statement, retrying if it raises OutdatedError before its first change."""
     attempts = 0
     while True:
         ddl, read = Ddl(ctx, text, repeated=True), ctx.catalog
@@ -190,7 +190,7 @@ async def on_current_catalog[T](ctx: DdlContext, text: str, work: Callable[[Ddl]
                 note_storages(ddl, read)
                 return result
             except OutdatedError:
-                # With the same catalog, another attempt would fail in the same way.
+                # If the catalog has not changed, a retry would fail in the same way.
                 if not ddl.may_repeat or ctx.catalog is read or attempts == ATTEMPTS_MAX:
                     raise
 
@@ -198,6 +198,6 @@ async def on_current_catalog[T](ctx: DdlContext, text: str, work: Callable[[Ddl]
 async def create_table_for_query(
     into: Node, columns: Sequence[OutputColumn], ctx: DdlContext, if_not_exists: bool = False
 ) -> Table | None:
-    """Make the table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
+    """Create the table for CREATE TABLE AS or SELECT INTO. Returns None if IF NOT EXISTS skips it."""
     create = create_table_module.create_table_for_query
     return await on_current_catalog(ctx, "", lambda ddl: create(ddl, into, columns, if_not_exists=if_not_exists))

@@ -1,4 +1,8 @@
-"""Expressions in definitions: bound against their table, checked for what such a place allows, and stored.
+"""Binds and validates the expressions in definitions, and produces their stored text.
+
+This covers defaults, CHECK constraints, generated columns, index keys and similar expressions. Each is bound against
+its table and checked against the restrictions of its clause. The stored text includes bindings (the objects that its
+names refer to) once the cluster version allows it.
 
 Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint), src/backend/parser/parse_expr.c.
 """
@@ -46,7 +50,7 @@ type Change = Callable[[Any], tree.Expression | None]
 
 
 def environment(ddl: Ddl, *, keep_conversions: bool = False) -> BindEnvironment:
-    """A binder's environment for the statement's session."""
+    """Build a binder environment for the statement's session."""
     return BindEnvironment(
         catalog=ddl.catalog,
         search_path=ddl.search_path,
@@ -58,7 +62,7 @@ def environment(ddl: Ddl, *, keep_conversions: bool = False) -> BindEnvironment:
 
 
 def require_schemas(ddl: Ddl, used: BindEnvironment) -> None:
-    """Raises: 42501 without USAGE on the schemas that a new definition names. Other rights count when it runs."""
+    """Require USAGE on the schemas that a new definition names (42501). Other privileges are checked at run time."""
     if ddl.ctx.access is not None:
         ddl.ctx.access.check(tuple(need for need in used.needs.listed() if need.kind == "n"))
 
@@ -69,22 +73,22 @@ def stores_bindings(ddl: Ddl) -> bool:
 
 
 def column_names(table: Table) -> dict[int, str]:
-    """Column id to name."""
+    """Map column ids to names."""
     return {column.id: column.name for column in table.columns}
 
 
 def are_alike(ddl: Ddl, table: Table, one: str | None, other: str | None) -> bool:
-    """Whether two stored expressions over a table mean the same."""
+    """Whether two stored expressions over a table are equivalent."""
     return stored.are_alike(environment(ddl), Place(table), one, other)
 
 
 def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
-    """A stored expression over the table's columns."""
+    """Bind a stored expression against the table's columns."""
     return bind_table_expression(text, table, environment(ddl))
 
 
 def in_newest_form(ddl: Ddl, place: Place, text: str, catalog: CatalogSnapshot | None = None) -> str:
-    """A stored expression with bindings, if the cluster's version allows that and it can be converted."""
+    """Add bindings to a stored expression if the cluster version allows it and the expression still binds."""
     if has_bindings(text) or not stores_bindings(ddl):
         return text
     try:
@@ -105,13 +109,13 @@ def rewritten(
     of_trigger: bool = False,
     type_oid: int = 0,
 ) -> str:
-    """A stored expression over `old`'s columns as one over `new`'s names.
+    """Rewrite a stored expression over the columns of `old` to use the column names of `new`.
 
-    `change` gives rows their new fields, as for `walk.rewrite`. Bindings follow these by themselves, so there it only
-    raises for a field that goes.
+    `change` is a `walk.rewrite` callback that updates row values after their type's fields have changed. An expression
+    with bindings adapts automatically, so for it the callback only serves to raise if a used field is being dropped.
     """
     seen, place = environment(ddl, keep_conversions=True), Place(old, type_oid, of_trigger)
-    if change is None and ddl.changes:  # the table's parent may have the new names already
+    if change is None and ddl.changes:  # the table's parent may already have the new names
         seen.catalog = ddl.before
     text = in_newest_form(ddl, place, text, seen.catalog)
     if has_bindings(text):
@@ -127,7 +131,10 @@ def rewritten(
 
 
 def retyped(ddl: Ddl, old: Table, new: Table, text: str) -> Node | str:
-    """What to bind once columns have other types. As in PostgreSQL, that is the printed text, with all its casts."""
+    """Return the expression to rebind after column types change.
+
+    If it uses a changed column, this is its printed form with all casts spelled out, as in PostgreSQL.
+    """
     types = {column.id: (column.type_oid, column.domain) for column in new.columns}
     if all(types[one.id] == (one.type_oid, one.domain) for one in old.columns if stored.refers_to(text, one)):
         return text
@@ -141,7 +148,7 @@ def _printed(ddl: Ddl, table: Table, text: str) -> Node:
 
 
 class _Bound:
-    """An expression over a table's columns, from a statement or from a descriptor."""
+    """A bound expression over a table's columns, built from a parse node or from stored text."""
 
     def __init__(self, ddl: Ddl, table: Table, node: Node | str, clause: str, type_oid: int = 0) -> None:
         self._ddl, self._table = ddl, table
@@ -152,7 +159,10 @@ class _Bound:
         )
 
     def text(self, *, whole_rows: bool = False) -> str:
-        """The stored form. `whole_rows`: whether nodes of release 0.6.0 let a whole row follow the columns there."""
+        """Return the stored form.
+
+        `whole_rows` is true in clauses where release 0.6.0 lets a whole-row reference track changes to the columns.
+        """
         source = self._source
         if isinstance(source, str) and has_bindings(source):
             return source
@@ -162,17 +172,17 @@ class _Bound:
 
 
 def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, frozenset[int]]:
-    """(text, ids of the columns that it may be named after) of a CHECK. Raises: 42804 when it is not boolean."""
+    """Return a CHECK's stored text and the ids of the columns for naming it. Raises: 42804 if not boolean."""
     bound = _Bound(ddl, table, node, "check")
     _require_boolean(ddl, bound.expression, node, "CHECK")
-    if not table.id and not stores_bindings(ddl):  # of a domain
+    if not table.id and not stores_bindings(ddl):  # a domain constraint
         return former_text(over_value(bound.expression), {}), frozenset()
     text = bound.text(whole_rows=True)
     return text, frozenset(() if has_whole_row(text) else columns_of(bound.expression))
 
 
 def predicate(ddl: Ddl, table: Table, node: Node | str) -> str:
-    """The text of a partial index's WHERE."""
+    """Validate a partial index's WHERE clause and return its stored text."""
     bound = _Bound(ddl, table, node, "index_predicate")
     expression = bound.expression
     refuse_virtual(table, columns_of(expression), "indexes")
@@ -183,9 +193,10 @@ def predicate(ddl: Ddl, table: Table, node: Node | str) -> str:
 
 
 def partition_key(ddl: Ddl, table: Table, text: str) -> str:
-    """An index's expression as a partition key, whose whole row keeps today's columns because no row can move.
+    """Convert an index expression to a partition key.
 
-    Raises: 0A000 if a function could see that the fields have lost their names.
+    A whole-row reference is expanded to the current columns, because later column changes must not move rows between
+    partitions. Raises: 0A000 if the row is passed to a function that could notice that its fields lost their names.
     """
     if not has_whole_row(text):
         return text
@@ -199,14 +210,14 @@ def partition_key(ddl: Ddl, table: Table, text: str) -> str:
 
 
 def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
-    """The text of a publication's WHERE, and the expression."""
+    """Bind a publication's WHERE clause and return its stored text and the bound expression."""
     bound = _Bound(ddl, table, node, "where")
     _require_boolean(ddl, bound.expression, node, "PUBLICATION WHERE")
     return bound.text(), bound.expression
 
 
 def index_key(ddl: Ddl, table: Table, node: Node | str) -> tuple[int, str | None, int]:
-    """(column, text, type) of an index expression: one that is just a column counts as that, and has no text."""
+    """Return (column id, text, type) for an index expression. A bare column reference has no text."""
     bound = _Bound(ddl, table, node, "index")
     expression = bound.expression
     refuse_virtual(table, columns_of(expression), "indexes")
@@ -218,13 +229,13 @@ def index_key(ddl: Ddl, table: Table, node: Node | str) -> tuple[int, str | None
 
 
 def counted(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, tree.Expression]:
-    """The text of an expression of extended statistics, and the expression."""
+    """Bind an expression of extended statistics and return its stored text and the bound expression."""
     bound = _Bound(ddl, table, node, "statistics")
     return bound.text(), bound.expression
 
 
 def refuse_virtual(table: Table, used: set[int], what: str) -> None:
-    """Raises: 0A000 if one of these columns is virtual. `what` names the things that need stored values."""
+    """Raise 0A000 if a column in `used` is virtual. `what` names the feature that needs stored values."""
     if any(column.virtual and column.id in used for column in table.columns):
         raise QueryError(f"{what} on virtual generated columns are not supported", "0A000")
 
@@ -237,7 +248,7 @@ def check_virtual_type(column: Column) -> None:
 
 
 def _check_built_in(table: Table, expression: tree.Expression) -> None:
-    """Whoever reads a virtual column computes it, and must not run the code of the table's owner by that."""
+    """Reject user-defined functions and types: readers compute a virtual column, and must not run the owner's code."""
     if any(getattr(part, "proc", 0) >= FIRST_USER_OID for part in walk.nodes(expression)):
         raise QueryError("generation expression uses user-defined function", "0A000")
     used = columns_of(expression)
@@ -257,7 +268,7 @@ def _nested_generation(column: Column) -> QueryError:
 
 
 def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
-    """The text of a generation expression, assignable to its column."""
+    """Validate a generation expression, including that it is assignable to its column, and return its text."""
     if column.virtual:
         check_virtual_type(column)
     if generated_from(ddl, table, column):
@@ -289,11 +300,11 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
 
 
 def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
-    """The text of a DEFAULT, or None for DEFAULT NULL. Raises: 0A000 for column references, 42804."""
-    if "StoredExpr" in node:  # a partition or a child takes that of its table
+    """Return a DEFAULT's stored text, or None for DEFAULT NULL. Raises: 0A000 for column references; 42804."""
+    if "StoredExpr" in node:  # a partition or child table inherits its parent's default
         return str(node["StoredExpr"]["text"])
     if stored.constant_of(node).get("isnull"):
-        if not column.domain:  # else it may stand against the domain's
+        if not column.domain:  # on a domain, DEFAULT NULL overrides the domain's default
             return None
         if not stores_bindings(ddl):
             return "NULL"
@@ -302,7 +313,7 @@ def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
 
 def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     if column.type_oid == INTERVAL and column.typmod >= 0 and "sval" in node.get("A_Const", {}):
-        # The column's fields decide what the literal means: '1' is an hour in an `interval hour`.
+        # The column's interval fields determine the literal's meaning: '1' is one hour in an `interval hour`.
         node = {"TypeCast": {"arg": node, "typeName": parse_type_name(format_type(INTERVAL, column.typmod))}}
     new = stored.NewExpression(node, Place(None, column.type_oid))
     bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
@@ -322,8 +333,8 @@ def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
 
 
 def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
-    """A column's default after a change of rows' fields, as for `rewritten`."""
-    assert column.default is not None, "the caller has looked"
+    """Rewrite a column's default after the fields of a row type have changed. See `rewritten`."""
+    assert column.default is not None, "the caller has checked"
     text = in_newest_form(ddl, Place(None, column.type_oid), column.default)
     bound = walk.rewrite(
         bind_default(text, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), change
@@ -339,7 +350,7 @@ def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, pl
 
 
 def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expression | None:
-    """An expression over the table's columns, cast to the column's type as an assignment; None when that is no cast."""
+    """Bind an expression over the table and apply an assignment cast to the column's type. None if none exists."""
     shared = Shared(environment(ddl))
     scope = Scope(shared)
     ids = {c.id: tree.ColumnId(c.id) for c in table.columns}
@@ -350,23 +361,23 @@ def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Express
 
 
 def policy(ddl: Ddl, table: Table, node: Node) -> None:
-    """Raises what is wrong with the condition of a policy."""
-    shared = Shared(environment(ddl).for_definition())  # other policies play no part yet
+    """Validate the condition of a row security policy."""
+    shared = Shared(environment(ddl).for_definition())  # other policies do not apply here
     scope = Scope(shared)
     scope.namespace.append(open_row(scope, table, table.name, {c.id: tree.ColumnId(c.id) for c in table.columns}))
     coerce_boolean(scope, bind_in(scope, node, "policy"), "POLICY", location_of(node))
 
 
 def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
-    """A value of the type below as one of the domain, if there is one."""
+    """Coerce a value of the base type to `domain`, if a domain is given."""
     shared = Shared(environment(ddl))
     return ordered_around(value, shared, lambda inner: in_domains(shared, inner, domain))
 
 
 def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = frozenset()) -> tree.Expression:
-    """The expression as far as its volatility goes: PostgreSQL judges a simple function in SQL by its body.
+    """Inline simple SQL functions for a volatility check, because PostgreSQL judges them by their bodies.
 
-    `inside`: the functions whose bodies it is in.
+    `inside` holds the functions that are already being inlined, to stop recursion.
     """
 
     def opened(part: Any) -> tree.Expression | None:
@@ -387,7 +398,7 @@ def _require_immutable(expression: tree.Expression, message: str) -> None:
 
 
 def is_immutable(expression: tree.Expression) -> bool:
-    """Whether an expression depends on nothing but its columns and parameters."""
+    """Whether an expression depends only on its columns and parameters."""
     return not any(
         is_mutable(part)
         or (isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part))
@@ -397,7 +408,7 @@ def is_immutable(expression: tree.Expression) -> bool:
 
 
 _ANY_TEXT_CONCATENATION: Final = {2003: 1, 2004: 0}
-"""textanycat and anytextcat: PostgreSQL inlines them, so only the output function of the other side matters."""
+"""textanycat and anytextcat. PostgreSQL inlines them, so only the non-text argument's output function matters."""
 
 
 def _inlined(call: tree.Call) -> bool:
@@ -406,7 +417,7 @@ def _inlined(call: tree.Call) -> bool:
 
 
 def _text_is_immutable(source: int, target: int) -> bool:
-    """Whether a value's way through text depends on nothing but itself."""
+    """Whether an I/O cast is immutable, that is, both the output and the input function are."""
     rows = {row.oid: row for row in (*pgdata.types(), *pgdata.extension_types())}
     names = (
         rows[source].typoutput if source in rows else "",
@@ -416,7 +427,7 @@ def _text_is_immutable(source: int, target: int) -> bool:
 
 
 def generated_from(ddl: Ddl, table: Table, column: Column) -> list[Column]:
-    """The generated columns that a column of their table goes into."""
+    """The generated columns of the table that depend on `column`."""
     return [
         other
         for other in table.columns

@@ -1,4 +1,4 @@
-"""What a DDL statement asks of its session. `sql.session.ddl.context` provides it."""
+"""Defines the interface that DDL needs from its session. `sql.session.ddl.context` implements it."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 class DdlContext(Protocol):
-    """The session as DDL sees it."""
+    """The session's state and services, as used by DDL."""
 
     catalog: CatalogSnapshot
-    """The catalog, own uncommitted changes included; DDL assigns the changed one."""
+    """The catalog, including this transaction's uncommitted changes. DDL replaces it after each change."""
 
     @property
     def transaction(self) -> Transaction: ...
@@ -45,7 +45,7 @@ class DdlContext(Protocol):
     def password_encryption(self) -> str: ...
     @property
     def checks_bodies(self) -> bool:
-        """Whether CREATE FUNCTION reads what it is given."""
+        """Whether CREATE FUNCTION validates the function body."""
         ...
 
     @property
@@ -71,17 +71,17 @@ class DdlContext(Protocol):
     def session_user(self) -> str: ...
     @property
     def runs_python(self) -> bool:
-        """Whether functions in Python may be made."""
+        """Whether Python functions may be created."""
         ...
 
     @property
     def search_files(self) -> Path | None:
-        """The folder with files for dictionaries."""
+        """The directory of files for text search dictionaries."""
         ...
 
     @property
     def access(self) -> Access | None:
-        """The user's access rights; None: they are unlimited."""
+        """The user's privileges, or None if they are unrestricted."""
         ...
 
     @property
@@ -90,7 +90,7 @@ class DdlContext(Protocol):
     def shares_transaction(self) -> bool: ...
     @property
     def in_body(self) -> bool:
-        """Whether the statement is one of a routine's body."""
+        """Whether the statement is part of a routine's body."""
         ...
 
     @property
@@ -100,40 +100,40 @@ class DdlContext(Protocol):
 
     @property
     def restricted(self) -> bool:
-        """Whether the statement is run by code inside `as_owner`."""
+        """Whether the statement is running inside `as_owner`."""
         ...
 
     def labels_of(self, catalog: CatalogSnapshot) -> AbstractContextManager[None]:
-        """Let the settings read the labels of enums from another catalog meanwhile."""
+        """Temporarily resolve enum labels in another catalog snapshot."""
         ...
 
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
-        """Let the table's owner be the current user meanwhile, and keep the owner's code from changing the session."""
+        """Temporarily run as the table's owner, and prevent the owner's code from changing session state."""
         ...
 
     @property
     def extensions(self) -> Folder: ...
     @property
     def installing(self) -> int:
-        """The oid of the extension whose script runs, or 0."""
+        """The oid of the extension whose script is running, or 0."""
         ...
 
     async def run_script(self, extension: int, file: str, text: str, path: Sequence[str], role: Role | None) -> None:
-        """Run a script of an extension with a search path, and as another role if one is given."""
+        """Run an extension's script with the given search path, as `role` if one is given."""
         ...
 
     def audit_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
     ) -> None:
-        """Show the audit log some changes, each with the former descriptor. Raises: 42501 if they end an audit."""
+        """Report changes, each with its old descriptor, to the audit log. Raises: 42501 if they disable auditing."""
         ...
 
     async def sessions_left(self, database: str) -> int:
-        """How many other sessions use a database, and go on doing so."""
+        """Count the other sessions that remain connected to a database."""
         ...
 
     async def end_sessions(self, database: str) -> None:
-        """End the sessions that use a database, at all nodes. Raises: 42501."""
+        """Terminate the sessions connected to a database on all nodes. Raises: 42501."""
         ...
 
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None: ...

@@ -1,4 +1,4 @@
-"""LOCK TABLE: of tables with their descendants, and of views with all that they read.
+"""Implements LOCK TABLE, which also locks a table's descendants and the relations that a view reads.
 
 Source: PostgreSQL 15, src/backend/commands/lockcmds.c.
 """
@@ -35,10 +35,10 @@ class _Locking:
         self._mode = mode
         self._nowait = nowait
         self._views: set[int] = set()
-        """The views whose queries have been followed."""
+        """The views whose source relations have already been visited."""
 
     async def lock_named(self, name: Node) -> None:
-        """Lock the relation that has a name once the wait is over. A migration may have swapped tables by then."""
+        """Lock a relation by name, resolving the name again after the wait: a migration may have swapped tables."""
         ddl, owner = self._ddl, self._ddl.ctx.lock_owner
         while (found := find(ddl, name)) is not None:
             if not isinstance(found, Table | View):
@@ -46,7 +46,7 @@ class _Locking:
             before = owner.held.get(found.id, 0)
             await self._acquire(found, ddl.ctx.access)
             if isinstance(now := find(ddl, name), Table | View) and now.id == found.id:
-                self._require(now, ddl.ctx.access)  # the wait may have outlasted the right
+                self._require(now, ddl.ctx.access)  # the privilege may have been revoked during the wait
                 await self._lock_parts(found, below=bool(name.get("inh")))
                 return
             ddl.store.locks.release_since(owner, owner.held | {found.id: before})
@@ -65,7 +65,7 @@ class _Locking:
             access.require(found, _rights(self._mode))
 
     async def _lock_parts(self, found: Table | View, *, below: bool) -> None:
-        """Lock a view's sources, or with `below` a table's descendants, which take no rights."""
+        """Lock a view's sources or, with `below`, a table's descendants. Descendants need no privileges."""
         ddl = self._ddl
         now = ddl.catalog.relation_by_id(found.id)
         if isinstance(now, View) and now.id not in self._views:
@@ -89,7 +89,7 @@ class _Locking:
 
 
 def _rights(mode: TableLockMode) -> str:
-    """The rights of which one is needed to lock a relation."""
+    """The privileges that allow locking a relation in this mode. Any one of them suffices."""
     if mode is TableLockMode.ACCESS_SHARE:
         return "r"
     return "awdD" if mode is TableLockMode.ROW_EXCLUSIVE else "wdD"

@@ -1,7 +1,9 @@
-"""VACUUM, ANALYZE, CHECKPOINT and CLUSTER.
+"""Implements VACUUM, ANALYZE, CHECKPOINT and CLUSTER.
 
-Old versions are collected in the background, so VACUUM checks its names and has nothing to do. ANALYZE stores new
-statistics (`sql.statistics`). Outside a block, each table has a transaction of its own (`commands.concurrently`).
+Old row versions are garbage-collected in the background, so VACUUM only validates its arguments. ANALYZE stores new
+statistics (`sql.statistics`). Outside a transaction block, each table is analyzed in its own transaction
+(`commands.concurrently`).
+
 Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 """
 
@@ -41,10 +43,10 @@ class Target(NamedTuple):
 
     table: Table
     columns: Sequence[str]
-    """The columns that get new statistics. If it is empty, all do."""
+    """The columns to analyze. Empty means all columns."""
     skips_locked: bool
     is_named: bool
-    """Whether the statement names it, and so warns when it is skipped."""
+    """Whether the statement names the table explicitly, in which case skipping it produces a warning."""
 
 
 def command_tag(node: Node) -> str:
@@ -53,14 +55,14 @@ def command_tag(node: Node) -> str:
 
 
 async def vacuum(ddl: Ddl, node: Node) -> str:
-    """VACUUM and ANALYZE in one transaction."""
+    """Execute VACUUM or ANALYZE for all tables in a single transaction."""
     for target in targets(ddl, node):
         await analyze(ddl, node, target)
     return command_tag(node)
 
 
 def targets(ddl: Ddl, node: Node) -> list[Target]:
-    """Check a VACUUM or ANALYZE, and return the tables that it analyzes. Nothing is locked yet."""
+    """Validate a VACUUM or ANALYZE and return the tables to analyze. Takes no locks."""
     is_vacuum, word = bool(node.get("is_vacuumcmd")), command_tag(node)
     if is_vacuum:
         ddl.forbid_in_block("VACUUM")
@@ -103,7 +105,7 @@ def targets(ddl: Ddl, node: Node) -> list[Target]:
 
 
 def _check_options(options: list[Node], given: set[str]) -> None:
-    """Raises: 42601 or 0A000 for options that PostgreSQL refuses. `given`: the names of those that are on."""
+    """Raise 42601 or 0A000 for options that PostgreSQL rejects. `given` holds the names of the enabled options."""
     for option in options:
         if option["defname"] == "parallel":
             if "arg" not in option:
@@ -117,7 +119,7 @@ def _check_options(options: list[Node], given: set[str]) -> None:
 
 
 async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool) -> Table | None:
-    """None where the table has gone meanwhile, or another has locked it and the statement `skips` such tables."""
+    """Lock a table. Returns None if it was dropped, or if it is already locked and `skips` is set."""
     try:
         return await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, nowait=skips)
     except OutdatedError as error:
@@ -134,7 +136,7 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
 
 
 async def analyze(ddl: Ddl, node: Node, target: Target) -> None:
-    """Lock one of the statement's tables, and store new statistics of it."""
+    """Lock one of the statement's tables, sample it and store its new statistics."""
     locked = await _locked(ddl, target.table, command_tag(node), skips=target.skips_locked, named=target.is_named)
     if locked is None:
         return
@@ -155,14 +157,14 @@ async def analyze(ddl: Ddl, node: Node, target: Target) -> None:
 
 
 async def store_statistics(ddl: Ddl, locked: Table, found: TableStatistics) -> None:
-    """Give a table other statistics, in the session's transaction."""
+    """Replace a table's statistics in the session's transaction."""
     place = ddl.database_id, locked.id
     await put_locked(ddl.transaction, {statistics_key(place): encode_statistics(place, found)})
     ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)
 
 
 def add_computed_indexes(ddl: Ddl, table: Table, analysis: Analysis) -> None:
-    """Add the indexes that have expressions or a predicate. Their functions run with the owner's rights."""
+    """Add expression indexes and partial indexes to the analysis. Their functions run as the table's owner."""
     for index in analysis.computed_indexes:
         texts = filter(None, [index.predicate, *(part.expression for part in index.columns)])
         with ddl.ctx.as_owner(table):
@@ -171,12 +173,12 @@ def add_computed_indexes(ddl: Ddl, table: Table, analysis: Analysis) -> None:
 
 
 async def checkpoint(ddl: Ddl, node: Node) -> str:
-    """CHECKPOINT: everything acknowledged is durable already."""
+    """Execute CHECKPOINT, a no-op because every acknowledged commit is already durable."""
     return "CHECKPOINT"
 
 
 async def cluster(ddl: Ddl, node: Node) -> str:
-    """CLUSTER. Rows are always in the order of their primary key: only the index is noted. Raises: 42704, 42P01."""
+    """Execute CLUSTER, which only records the index: rows stay in primary key order. Raises: 42704, 42P01."""
     options_by_name(node.get("params", []), ignored_options("CLUSTER, REINDEX"))
     if "relation" in node:
         table = find_table(ddl, node["relation"])
@@ -185,7 +187,7 @@ async def cluster(ddl: Ddl, node: Node) -> str:
             await refuse_in_use(ddl, table, "CLUSTER")
             check_clusterable(ddl, table, node["indexname"])
             if table.partitioning is None:
-                with ddl.permitted():  # MAINTAIN is enough
+                with ddl.permitted():  # the MAINTAIN privilege is sufficient
                     await cluster_on(ddl, table, {"name": node["indexname"]})
             ddl.notice(f'rows of "{table.name}" stay in the order of their primary key')
         elif not any(index.clustered for index in table.indexes):

@@ -1,4 +1,4 @@
-"""ALTER, COMMENT and DROP for collations, publications, operator classes and the other named objects.
+"""Implements ALTER, COMMENT and DROP for the kinds of `NamedObject`, such as collations and publications.
 
 Source: PostgreSQL 15, src/backend/commands/{alter,dropcmds,comment}.c.
 """
@@ -41,12 +41,12 @@ KINDS: Final[dict[str, type[NamedObject]]] = {
 
 
 def name_parts(node: Node) -> list[str]:
-    """The name of such an object in a statement. Those of a whole database have no dots."""
+    """The parts of an object's name in a statement. Database-wide objects have unqualified names."""
     return strings(node["List"]["items"] if "List" in node else [node])
 
 
 def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
-    """Where a new object of that name goes. Raises: 42501, 3F000, 0A000."""
+    """Resolve the name of a new object to (schema, name). Raises: 42501, 3F000, 0A000."""
     schema_name, name = split_name(ddl, names)
     schema = schema_for_new(ddl, schema_name, name)
     if schema.temporary_session:
@@ -55,10 +55,10 @@ def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
 
 
 async def altered_object[Kind: NamedObject](ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Kind:
-    """The object that an ALTER or COMMENT names, locked. Raises: 42704, 0A000 for one that nobody made."""
+    """Resolve and lock the target of an ALTER or COMMENT. Raises: 42704; 0A000 for a built-in object."""
     found = object_named(ddl.catalog, kind, names, ddl.search_path)
     if found.id < FIRST_USER_OID:
-        raise unsupported(f"changing a {KIND_OF[kind]} that the database system or an extension brings")
+        raise unsupported(f"changing a {KIND_OF[kind]} provided by the database system or an extension")
     return await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
 
 
@@ -93,7 +93,7 @@ async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], ow
     """ALTER ... OWNER TO."""
     found = await altered_object(ddl, names, kind)
     role, what = ddl.catalog.role_by_id(owner), _for_superusers(found)
-    # As in PostgreSQL, only a superuser may hand a whole database's or schema's changes to an ordinary role.
+    # As in PostgreSQL, only a superuser may give a database-wide or schema-wide publication to an ordinary role.
     if what and not (role and role.superuser) and (ddl.ctx.access is not None or isinstance(found, Subscription)):
         message = f'permission denied to change owner of {KIND_OF[kind]} "{found.name}"'
         raise QueryError(message, "42501", hint=f"The owner of a {what} must be a superuser.")
@@ -101,7 +101,7 @@ async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], ow
 
 
 def _for_superusers(found: NamedObject) -> str:
-    """What an object is called, if it is of a kind that ordinary roles cannot make."""
+    """Describe an object that only superusers can create, for an error hint. Empty for other objects."""
     if isinstance(found, Publication) and (found.all_tables or found.schemas):
         return f"FOR {'ALL TABLES' if found.all_tables else 'TABLES IN SCHEMA'} publication"
     return "subscription" if isinstance(found, Subscription) else ""
@@ -116,9 +116,12 @@ async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObje
 def dropped_object[Kind: NamedObject](
     ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool
 ) -> Kind | None:
-    """The object to drop; None and a notice if it is missing and `missing_ok`. Raises: 42704, 3F000, 2BP01."""
+    """Resolve the object to drop. With `missing_ok`, a missing one yields a notice and None.
+
+    Raises: 42704, 3F000, 2BP01.
+    """
     if kind in (OperatorClass, OperatorFamily):
-        require_method(ddl.catalog, names[0])  # IF EXISTS does not excuse it
+        require_method(ddl.catalog, names[0])  # an unknown access method is an error even with IF EXISTS
     try:
         found = object_named(ddl.catalog, kind, names, ddl.search_path)
     except QueryError as error:

@@ -1,4 +1,4 @@
-"""Names in DDL: from parse nodes to schemas and relations, with PostgreSQL's errors; and names made up for constraints.
+"""Resolves the names in DDL parse nodes to schemas and relations, raising PostgreSQL's errors.
 
 Source: PostgreSQL 15, src/backend/catalog/namespace.c, indexcmds.c (makeObjectName, ChooseRelationName).
 """
@@ -54,23 +54,23 @@ _SQL_WORDS: Final = {
 
 
 def sql_words(kind: str) -> str:
-    """The SQL words for a kind of object that the parser calls `OBJECT_...`."""
+    """Convert the parser's `OBJECT_...` constant to SQL keywords."""
     return _SQL_WORDS.get(kind) or kind.removeprefix("OBJECT_").replace("_", " ")
 
 
 def is_of_kind(found: Relation, kind: str) -> bool:
-    """Whether DROP or COMMENT of that kind means the relation."""
+    """Whether a relation is of the kind that a DROP or COMMENT specifies."""
     materialized = isinstance(found, Table) and found.query is not None
     return isinstance(found, KINDS[kind]) and materialized == (kind == "OBJECT_MATVIEW")
 
 
 def strings(items: Iterable[Node]) -> list[str]:
-    """The texts of a list of String nodes."""
+    """The values of a list of String nodes."""
     return [item["String"].get("sval", "") for item in items]
 
 
 def split_name(ddl: Ddl, names: Sequence[str]) -> tuple[str | None, str]:
-    """(schema or None, name) of a dotted name, which may begin with this database's name."""
+    """Split a dotted name into (schema or None, name). It may be qualified with the current database."""
     if len(names) == 1:
         return None, names[0]
     if len(names) == 3:
@@ -84,7 +84,7 @@ def split_name(ddl: Ddl, names: Sequence[str]) -> tuple[str | None, str]:
 
 
 def range_name(ddl: Ddl, node: Node) -> tuple[str | None, str]:
-    """(schema or None, name) of a RangeVar."""
+    """Split a RangeVar into (schema or None, name)."""
     catalog = node.get("catalogname")
     if catalog is not None and catalog != ddl.catalog.database.name:
         dotted = f"{catalog}.{node['schemaname']}.{node['relname']}"
@@ -93,34 +93,34 @@ def range_name(ddl: Ddl, node: Node) -> tuple[str | None, str]:
 
 
 def range_var(catalog: CatalogSnapshot, table: Table) -> Node:
-    """A RangeVar that means a table and its descendants, whatever the search path is."""
+    """Build a schema-qualified RangeVar for a table and its descendants."""
     schema, name = catalog.qualified_name(table)
     return {"schemaname": schema, "relname": name, "inh": True}
 
 
 def shown(schema: str | None, name: str) -> str:
-    """A name as error messages write it."""
+    """Format a name for an error message."""
     return name if schema is None else f"{schema}.{name}"
 
 
 def position_of(node: Node) -> int:
-    """1-based position of a node in the statement; 0 when it does not say."""
+    """The 1-based position of a node in the statement, or 0 if the node has no location."""
     return int(node["location"]) + 1 if "location" in node else 0
 
 
 def find(ddl: Ddl, node: Node) -> Relation | None:
-    """The relation that a RangeVar means, or None."""
+    """Resolve a RangeVar to a relation, or None."""
     schema, name = range_name(ddl, node)
     return ddl.catalog.relation(schema, name, ddl.search_path)
 
 
 def missing(ddl: Ddl, node: Node, word: str = "relation") -> QueryError:
-    """The error for a RangeVar that means nothing."""
+    """Build the error for a RangeVar that does not resolve."""
     return QueryError(f'{word} "{shown(*range_name(ddl, node))}" does not exist', "42P01")
 
 
 def find_table(ddl: Ddl, node: Node) -> Table:
-    """The table that a RangeVar means. Raises: 42P01, 42809, 42501."""
+    """Resolve a RangeVar to a table. Raises: 42P01, 42809, 42501."""
     found = find(ddl, node)
     if found is None:
         raise missing(ddl, node)
@@ -144,7 +144,7 @@ def schema_of(ddl: Ddl, relation: StoredRelation | IndexRelation) -> Schema:
 
 
 def database_named(ddl: Ddl, name: str) -> Database:
-    """The database of that name. Raises: 3D000."""
+    """Look up a database by name. Raises: 3D000."""
     found = ddl.catalog.database_named(name)
     if found is None:
         raise QueryError(f'database "{name}" does not exist', "3D000")
@@ -152,7 +152,7 @@ def database_named(ddl: Ddl, name: str) -> Database:
 
 
 async def creation_schema(ddl: Ddl, node: Node) -> Schema:
-    """Where a RangeVar's new object goes; makes the session's temporary schema when that is meant."""
+    """The schema for the new object that a RangeVar names. Creates the session's temporary schema if needed."""
     name, _ = range_name(ddl, node)
     temporary = node.get("relpersistence") == "t"
     if temporary and name is not None and name != "pg_temp":
@@ -173,13 +173,13 @@ async def creation_schema(ddl: Ddl, node: Node) -> Schema:
 
 
 def _begins_with_temporary(ddl: Ddl) -> bool:
-    """Whether search_path lists `pg_temp` before every schema that there is."""
+    """Whether search_path lists `pg_temp` before every existing schema."""
     listed = (name for name in ddl.search_path if not name.startswith(TEMPORARY_PREFIX))
     return next((name for name in listed if name == "pg_temp" or ddl.catalog.schema_by_name(name)), "") == "pg_temp"
 
 
 def schema_for_new(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
-    """Where a new object of that name goes. Raises: 42501 for a schema of the system, 3F000."""
+    """The schema in which to create an object. Raises: 42501 for a system schema; 3F000."""
     if schema_name is None:
         schema = ddl.catalog.creation_schema(ddl.search_path)
     else:
@@ -194,15 +194,15 @@ def schema_for_new(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
 
 
 async def schema_or_temporary(ddl: Ddl, schema_name: str | None, name: str) -> Schema:
-    """As `schema_for_new`, for routines and types: these may be made in `pg_temp`."""
+    """Like `schema_for_new`, for routines and types, which may also be created in `pg_temp`."""
     if schema_name == "pg_temp":
         return await temporary_schema(ddl)
     return schema_for_new(ddl, schema_name, name)
 
 
 async def temporary_schema(ddl: Ddl) -> Schema:
-    """The session's temporary schema, made when this is its first temporary object."""
-    if ddl.ctx.restricted:  # the session's user would find the object in place of another
+    """Return the session's temporary schema, creating it on first use."""
+    if ddl.ctx.restricted:  # the new object could shadow another one for the session's user
         raise QueryError("cannot create temporary table within security-restricted operation", "42501")
     name = f"{TEMPORARY_PREFIX}{ddl.ctx.session_id}"
     schema = ddl.catalog.schema_by_name(name)
@@ -219,20 +219,20 @@ async def temporary_schema(ddl: Ddl) -> Schema:
 
 
 def checked_name(name: str, *, what: str = "identifier") -> str:
-    """`name` cut to PostgreSQL's 63 bytes, as the parser cuts identifiers."""
+    """Truncate `name` to PostgreSQL's limit of 63 bytes, as the parser does for identifiers."""
     encoded = name.encode()
     assert encoded, f"the parser accepts no empty {what}"
     return encoded[:NAME_MAX].decode(errors="ignore")
 
 
 def refuse_kind(found: Relation, wanted: str) -> QueryError:
-    """The error for a relation of another kind than the statement says."""
+    """Build the error for a relation that is not of the kind that the statement specifies."""
     article = "an" if wanted == "index" else "a"
     return QueryError(f'"{found.name}" is not {article} {wanted}', "42809")
 
 
 def is_on(option: Node) -> bool:
-    """Whether an option in parentheses, as of VACUUM and REINDEX, is not turned off."""
+    """Whether a parenthesized option, such as those of VACUUM and REINDEX, is enabled."""
     value = option.get("arg", {})
     text = value.get("String", {}).get("sval", "true")
     return text.lower() not in ("false", "off") and value.get("Integer") not in ({}, {"ival": 0})

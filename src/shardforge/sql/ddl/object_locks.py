@@ -1,7 +1,8 @@
-"""Which locks keep transactions from changing one object at the same time, and from naming what another drops.
+"""Defines the locks that serialize changes to a catalog object and protect references to it from DROP.
 
-They are table locks on the objects' oids. Who changes an object holds one of `EXCLUSIVE`, or SHARE and its turn (see
-`builders_key`). Who names it holds ACCESS SHARE, for which DROP waits.
+All of them are table locks on the object's oid. A transaction that changes an object holds one of the `EXCLUSIVE`
+modes, or holds SHARE together with the lock on `builders_key`. A transaction that adds a reference to the object holds
+ACCESS SHARE, which blocks DROP.
 """
 
 from __future__ import annotations
@@ -38,27 +39,27 @@ EXCLUSIVE: Final = sum(
     for mode in TableLockMode
     if mode >= TableLockMode.SHARE_UPDATE_EXCLUSIVE and mode is not TableLockMode.SHARE
 )
-"""The modes that exclude one another, as bits."""
+"""Bit mask of the lock modes that all conflict with one another."""
 
 
 _AGAINST_SHARE: Final = sum(1 << mode for mode in CONFLICTS[TableLockMode.SHARE])
 
 
 def builders_key(oid: int) -> int:
-    """The key at which the transactions take turns that change a table under SHARE, which two may hold.
+    """The lock key that serializes transactions which change a table while holding only SHARE.
 
-    No object has it, and pg_locks does not show it.
+    It is needed because SHARE does not conflict with itself. The key belongs to no object, and pg_locks hides it.
     """
     return -(1 << 32 | oid)
 
 
 def keeps_builders_out(held: dict[int, int], key: int) -> bool:
-    """Whether a transaction with these locks need not take its turn: nobody else can hold the table in SHARE mode."""
+    """Whether the `held` locks conflict with SHARE, which makes locking `builders_key` unnecessary."""
     return bool(held.get(key, 0) & _AGAINST_SHARE)
 
 
 def may_change(held: dict[int, int], key: int) -> bool:
-    """Whether these locks keep all other transactions from changing an object."""
+    """Whether the `held` locks prevent all other transactions from changing an object."""
     modes = held.get(key, 0)
     if modes & 1 << TableLockMode.SHARE:
         return keeps_builders_out(held, key) or builders_key(key) in held
@@ -66,31 +67,31 @@ def may_change(held: dict[int, int], key: int) -> bool:
 
 
 def lock_key(kind: str, oid: int, database: int) -> int:
-    """An object's key among the table locks: its oid, but for the schema that every database has."""
+    """An object's lock key. This is its oid, plus the database for built-in schemas, which every database has."""
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 
 def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]:
-    """(kind, oid) of what an object begins to rely on. The system's objects are left out."""
+    """The objects that `new` depends on and `old` did not, as (kind, oid). System objects are omitted."""
     found = _named_by(new) - (set() if old is None else _named_by(old))
     before = [] if old is None else list(_queries(old))
     for query in _queries(new):
-        if query not in before:  # another query may read other columns of the same relations
+        if query not in before:  # a changed query may read other columns of the same relations
             found |= {("relation", oid) for oid in query.depends_on}
             found |= {("routine", oid) for oid in query.depends_on_routines} if isinstance(query, View) else set()
     found = {(kind, oid) for kind, oid in found if oid >= FIRST_USER_OID or oid == PUBLIC_SCHEMA}
-    # DROP OPERATOR locks the function, which may be built in, or one that the object has called before.
+    # DROP OPERATOR locks the operator's function, so include it even if it is built in or was already referenced.
     return found | {("routine", function) for function, _ in _operators(new) - _operators(old)}
 
 
 def _operators(descriptor: Descriptor | None) -> set[tuple[int, int]]:
-    """The users' operators in an object's expressions, each behind the functions that it may call."""
+    """The user-defined operators in an object's expressions, as (candidate function, operator) pairs."""
     texts = all_expressions_of(descriptor)
     return {pair for text in texts for pair in product(functions_of_operators(text), operators_named(text))}
 
 
 def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
-    """The schema and the roles that an object names, and what its expressions and triggers do."""
+    """The schema and roles that an object references, and the objects that its expressions and triggers use."""
     defaults = descriptor.default_acls if isinstance(descriptor, Database) else ()
     found = {("role", oid) for oid in roles_named(descriptor)} | {("schema", entry.schema) for entry in defaults}
     if not isinstance(descriptor, Role | Database | Schema):
@@ -109,7 +110,7 @@ def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
 
 
 def _queries(descriptor: Descriptor) -> Iterator[View | Rule]:
-    """The queries of a view, a materialized view or a table's policies, and the rules."""
+    """Yield a relation's rules and its queries: those of a view, a materialized view or a table's policies."""
     if isinstance(descriptor, Table | View):
         yield from descriptor.rules
     if isinstance(descriptor, View):

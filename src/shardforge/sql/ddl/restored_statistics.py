@@ -1,8 +1,11 @@
-"""pg_restore_relation_stats and pg_restore_attribute_stats: the statistics that a dump brings along.
+"""Implements pg_restore_relation_stats and pg_restore_attribute_stats, which load statistics from a dump.
 
-They serve the planner until the table's next sample. What the planner has no place for is checked and not kept: pages,
-correlations, elements and ranges, and the statistics of indexes and of whole hierarchies.
-A wrong value gives a warning and the result false, so that a restore goes on.
+The planner uses these statistics until the table is next sampled. Values that it has no use for are validated and
+discarded: page counts, correlations, element and range statistics, and the statistics of indexes and of whole
+inheritance hierarchies.
+
+An invalid value produces a warning and the result false instead of an error, so that the restore continues.
+
 Source: PostgreSQL 18, src/backend/statistics/{relation_stats,attribute_stats,stat_utils}.c.
 """
 
@@ -32,7 +35,7 @@ from shardforge.sql.types.array import parse_array
 from shardforge.sql.types.registry import format_type, input_function
 
 type Typed = Sequence[tuple[int, Any]]
-"""The arguments of a call, each with its type. Names and values take turns."""
+"""The arguments of a call as (type, value). Names and values alternate."""
 
 _REALS: Final = 1021
 _PLACE: Final = {"schemaname": oids.TEXT, "relname": oids.TEXT}
@@ -59,19 +62,19 @@ _BOUNDS: Final[Mapping[str, tuple[float, float]]] = {
 
 
 class _Arguments:
-    """The usable values of one call, by their names."""
+    """The valid arguments of one call, by name."""
 
     def __init__(self, ddl: Ddl, arguments: Typed, types: Mapping[str, int]) -> None:
         self._ddl = ddl
         self.given: dict[str, Any] = {}
         self.whole = True
-        """Whether no value was left out."""
+        """False once an argument has been rejected."""
         if len(arguments) % 2:
             raise QueryError("variadic arguments must be name/value pairs", "22023")
         for at in each(range(0, len(arguments), 2)):
             (name_type, name), (value_type, value) = arguments[at : at + 2]
             if name is None or name_type != oids.TEXT:
-                raise QueryError(f"name at variadic position {at + 1} is not a text", "22023")
+                raise QueryError(f"name at variadic position {at + 1} is not of type text", "22023")
             name = abridged(name).lower()
             if value is not None and name != "version":
                 self._take(name, value, value_type, types.get(name))
@@ -98,7 +101,7 @@ class _Arguments:
         return self.given[name]
 
     def values(self, name: str, column: Column) -> Sequence[Any] | None:
-        """The values of a column that an argument lists; None if it is missing or wrong."""
+        """Parse an array argument into values of the column's type. Returns None if it is missing or invalid."""
         if name not in self.given:
             return None
         try:
@@ -113,7 +116,7 @@ class _Arguments:
 
 
 async def restore_relation(ddl: Ddl, arguments: Typed) -> bool:
-    """Set the number of a table's rows. Raises: 22023, 42P01, 42809, 42501."""
+    """Set a table's row count. Raises: 22023, 42P01, 42809, 42501."""
     call = _Arguments(ddl, arguments, _OF_RELATION)
     table, rows = await _locked(ddl, call), call.given.get("reltuples", -1.0)
     if table is not None and rows >= 0:
@@ -123,7 +126,7 @@ async def restore_relation(ddl: Ddl, arguments: Typed) -> bool:
 
 
 async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
-    """Set those statistics of a column that are given. Raises: as `restore_relation`, and 42703."""
+    """Set the given statistics of a column. Raises: the same as `restore_relation`, and 42703."""
     call = _Arguments(ddl, arguments, _OF_COLUMN)
     table = await _locked(ddl, call)
     if table is None:
@@ -132,7 +135,7 @@ async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
     if call.required("inherited"):
         return call.whole
     old = ddl.catalog.statistics_of(table)
-    if old is None:  # shares mean nothing without the number of rows
+    if old is None:  # fractions are meaningless without a row count
         old = TableStatistics((await Sampler(ddl.transaction, table).take()).rows, {}, {}, table.storage_id)
     found = old.columns.get(column.id) or ColumnStatistics(column.type_oid, 0.0, 0.0, 0)
     distinct = call.given.get("n_distinct", found.distinct)
@@ -147,7 +150,7 @@ async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
 
 
 async def _locked(ddl: Ddl, call: _Arguments) -> Table | None:
-    """The table that a call names; None for an index."""
+    """Resolve and lock the table that a call names. Returns None for an index."""
     node = {name: abridged(call.required(name)) for name in _PLACE}
     found = find(ddl, node)
     if found is None:
@@ -175,7 +178,10 @@ def _column(table: Table, given: Mapping[str, Any]) -> Column:
 
 
 def _with_lists(call: _Arguments, column: Column, found: ColumnStatistics) -> ColumnStatistics:
-    """Longer lists than a sample would give are cut, because every node has all statistics in memory."""
+    """Apply the histogram and most common values.
+
+    Both are reduced to the size that sampling would produce, because every node keeps all statistics in memory.
+    """
     bounds = call.values("histogram_bounds", column)
     if bounds is not None:
         steps = len(bounds) - 1
@@ -192,6 +198,6 @@ def _with_lists(call: _Arguments, column: Column, found: ColumnStatistics) -> Co
         return found
     shares = call.given["most_common_freqs"].elements
     if len(shares) != len(common) or not all(share is not None and 0 < share <= 1 for share in each(shares)):
-        call.warn('argument "most_common_freqs" must have a share above 0 and up to 1 for each value')
+        call.warn('argument "most_common_freqs" must have a frequency above 0 and at most 1 for each value')
         return found
     return with_common_values(found, list(zip(common[:TARGET], shares[:TARGET], strict=True)))

@@ -1,4 +1,4 @@
-"""CREATE SCHEMA, and its renaming.
+"""Implements CREATE SCHEMA and ALTER SCHEMA ... RENAME.
 
 Source: PostgreSQL 15, src/backend/commands/schemacmds.c.
 """
@@ -23,14 +23,14 @@ _ORDER: Final = ("CreateSeqStmt", "CreateStmt", "ViewStmt", "IndexStmt", "Create
 
 
 async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
-    """CREATE SCHEMA [IF NOT EXISTS] [AUTHORIZATION], with the objects inside it made by `run`."""
+    """Execute CREATE SCHEMA [IF NOT EXISTS] [AUTHORIZATION]. `run` executes the statements nested in it."""
     owner = ddl.owner
     name = node.get("schemaname")
     if "authrole" in node:
         role = ddl.role(node["authrole"])
         owner = role.id
         name = name or role.name
-    assert name is not None, "the grammar wants a name or a role"
+    assert name is not None, "the grammar requires a name or a role"
     name = checked_name(name)
     _check_name(name)
     if (known := ddl.catalog.schema_by_name(name)) is not None:
@@ -48,7 +48,7 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
 
 
 async def new_schema(ddl: Ddl, name: str, owner: int) -> Schema:
-    """Make an empty schema. Raises: 42939, 42501."""
+    """Create an empty schema. Raises: 42939, 42501."""
     _check_name(name)
     schema = Schema(await ddl.new_oid(), checked_name(name), ddl.database_id, owner)
     await ddl.put(schema)
@@ -72,7 +72,7 @@ def _check_name(name: str) -> None:
 
 
 def _placed(element: Node, schema: str) -> Node:
-    """An element of CREATE SCHEMA with its object put into the schema."""
+    """Qualify the object of a nested statement with the schema that is being created."""
     ((kind, node),) = element.items()
     if kind == "GrantStmt":
         return element

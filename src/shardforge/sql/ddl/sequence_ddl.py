@@ -1,7 +1,9 @@
-"""CREATE SEQUENCE and ALTER SEQUENCE.
+"""Implements CREATE SEQUENCE and ALTER SEQUENCE.
 
-A change of a sequence's position in a transaction (RESTART) gives it a new position row (`storage_id`), so that it is
-undone by a rollback. Source: PostgreSQL 15, src/backend/commands/sequence.c.
+Changing a sequence's position inside a transaction (RESTART) switches it to a new position row (`storage_id`), so that
+a rollback restores the old position.
+
+Source: PostgreSQL 15, src/backend/commands/sequence.c.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
 def definition_options(options: list[Node]) -> list[Node]:
-    """The options that belong to the definition itself."""
+    """All options except OWNED BY."""
     return [option for option in options if option["DefElem"]["defname"] != "owned_by"]
 
 
@@ -94,7 +96,7 @@ def _owner(ddl: Ddl, sequence: Sequence, node: Node) -> tuple[int, int] | None:
 
 
 def find_sequence(ddl: Ddl, node: Node, *, missing_ok: bool = False) -> Sequence | None:
-    """The sequence that a RangeVar means. Raises: 42P01, 42809."""
+    """Resolve a RangeVar to a sequence. Raises: 42P01, 42809."""
     found = find(ddl, node)
     if found is None:
         if not missing_ok:
@@ -115,7 +117,7 @@ async def alter_sequence(ddl: Ddl, node: Node) -> str:
 
 
 async def change_sequence(ddl: Ddl, sequence: Sequence, options: list[Node]) -> None:
-    """Apply ALTER SEQUENCE's options, RESTART included."""
+    """Apply the options of ALTER SEQUENCE, including RESTART."""
     sequence = await ddl.lock_exclusively(sequence)
     given = options_by_name(options)
     changed = apply_options(ddl, sequence, definition_options(options), created=False)
@@ -140,7 +142,7 @@ async def change_sequence(ddl: Ddl, sequence: Sequence, options: list[Node]) -> 
 
 def _owner_name(ddl: Ddl, sequence: Sequence) -> str:
     assert sequence.owned_by is not None, "an identity sequence has an owner"
-    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence goes with its table
+    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence is dropped with its table
     return table.name
 
 
@@ -158,7 +160,7 @@ def _check_position(sequence: Sequence, position: codec.Position) -> None:
 
 
 async def _position(ddl: Ddl, sequence: Sequence) -> codec.Position | None:
-    """The sequence's position as used so far, not as reserved; None before the first use."""
+    """The sequence's last used value, ignoring reserved ranges. None if it has never been used."""
     position: Any = await ddl.store.sequences.position(sequence)
     if not position.called and position.last == sequence.start:
         return None
@@ -166,12 +168,12 @@ async def _position(ddl: Ddl, sequence: Sequence) -> codec.Position | None:
 
 
 async def restarted(ddl: Ddl, sequence: Sequence, position: codec.Position | None) -> Sequence:
-    """The sequence with a position row of its own, at `position` (None: its start)."""
+    """Return the sequence with a new position row, set to `position` or, if that is None, to its start."""
     new_id = await ddl.new_oid()
     old_key = codec.sequence_key(sequence.storage_id)
     await ddl.transaction.lock([old_key], LockStrength.UPDATE, WaitPolicy.BLOCK)
     ddl.transaction.delete(old_key)
     if position is not None:
-        # Not in this transaction: its next nextval() reserves values in another one, which would wait for it.
+        # Commit the row separately. nextval() reserves values in its own transaction, which would block on ours.
         await ddl.store.sequences.place(new_id, position)
     return replace(sequence, storage_id=new_id)

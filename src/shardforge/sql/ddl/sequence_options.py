@@ -1,4 +1,4 @@
-"""The options of a sequence: from CREATE and ALTER SEQUENCE, serial and identity columns.
+"""Parses and validates sequence options, for CREATE and ALTER SEQUENCE and for serial and identity columns.
 
 Source: PostgreSQL 15, src/backend/commands/sequence.c (init_params).
 """
@@ -36,7 +36,7 @@ def integer_of(node: Node) -> int:
 
 
 def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: bool, identity: bool = False) -> Sequence:
-    """`base` with the options applied (OWNED BY and RESTART are the caller's). Raises: 22023, 42601."""
+    """Return `base` with the options applied. The caller handles OWNED BY and RESTART. Raises: 22023, 42601."""
     given = options_by_name(options, ("as", "increment", "maxvalue", "minvalue", "start", "restart", "cache", "cycle"))
     if created and given.get("restart") is not None:
         raise unsupported("RESTART WITH for a new sequence", hint="Use START WITH.")
@@ -80,7 +80,7 @@ def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: boo
 
 
 def check_restart(sequence: Sequence, value: int) -> None:
-    """22023 for a RESTART outside the sequence's bounds."""
+    """Raise 22023 if a RESTART value is outside the sequence's bounds."""
     _check_start("RESTART", value, sequence.minimum, sequence.maximum)
 
 
@@ -96,7 +96,7 @@ def _sequence_type(ddl: Ddl, node: Node) -> int:
 
 
 def _resets(base: Sequence, type_oid: int, *, created: bool) -> tuple[bool, bool]:
-    """Whether a change of type moves the bounds: those that were the old type's own limits follow."""
+    """Whether to reset (maximum, minimum). On a type change, a bound at the old type's limit is reset."""
     if created:
         return True, True
     if type_oid == base.type_oid:

@@ -1,4 +1,4 @@
-"""ALTER ROLE ... SET and ALTER DATABASE ... SET: what sessions begin with.
+"""Implements ALTER ROLE ... SET and ALTER DATABASE ... SET, which store default settings for new sessions.
 
 Source: PostgreSQL 15, src/backend/catalog/pg_db_role_setting.c.
 """
@@ -28,7 +28,7 @@ from shardforge.sql.stored.result_changes import RESULT_CHANGES
 from shardforge.sql.types import oids
 
 SUPERUSERS: Final = frozenset({"session_replication_role", "log_statement", "log_min_duration_statement"})
-"""Settings that only superusers may change: they switch off triggers and foreign keys, or the log."""
+"""Settings that only superusers may change, because they can disable triggers, foreign keys or logging."""
 _FIXED = {
     "shardforge.commit_key": 'parameter "{}" can only be set for one transaction',
     "session_authorization": 'parameter "{}" cannot be changed',
@@ -48,7 +48,7 @@ async def alter_role_settings(ddl: Ddl, node: Node) -> str:
     if access is not None and role.id != access.role.id:
         check_manager(ddl, role, "alter")
     if node.get("database"):
-        with ddl.permitted():  # the database only stores the role's settings, so its owner has no say
+        with ddl.permitted():  # the database only stores the role's settings, so ownership is not required
             return await _set_in_database(ddl, node["database"], node["setstmt"], role.id, "ALTER ROLE")
     await ddl.put(replace(role, settings=_changed(ddl, role.settings, node["setstmt"])))
     return "ALTER ROLE"
@@ -60,7 +60,7 @@ async def alter_database_settings(ddl: Ddl, node: Node) -> str:
 
 
 def settings_from(template: Database) -> dict[int, dict[str, str]]:
-    """The settings of a new database. It takes only the version, for which the template's views were written."""
+    """Initial settings of a new database. Only the PostgreSQL version is copied: the template's views rely on it."""
     version = template.settings.get(0, {}).get(VERSION_SETTING)
     return {} if version is None else {0: {VERSION_SETTING: version}}
 
@@ -70,7 +70,8 @@ async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: s
     settings = {**database.settings, role: _changed(ddl, database.settings.get(role, {}), setting)}
     changed = replace(database, settings={role: some for role, some in settings.items() if some})
     low, high = sorted((database.postgresql_version, changed.postgresql_version))
-    has_records = storable_revision(ddl.store.coordinator.cluster_version)  # also before the database's revision rises
+    # Even before the database's revision is raised.
+    has_records = storable_revision(ddl.store.coordinator.cluster_version)
     if has_records and any(low < change.postgresql_version <= high for change in RESULT_CHANGES):
         changed = replace(changed, version_changes=database.version_changes + 1)
     await ddl.put(changed)
@@ -80,7 +81,7 @@ async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: s
 
 
 def _check_views(ddl: Ddl, database: Database) -> None:
-    """Raises: 2BP01 if a view reads a column of the catalog that the new version lacks, or has with another type."""
+    """Raise 2BP01 if a view reads a catalog column that is missing or has a different type in the new version."""
     catalog = ddl.catalog
     if database.id != ddl.database_id and (other := ddl.store.snapshot_of(database.id)) is not None:
         catalog = other.with_changes([ddl.change(database)])
@@ -92,7 +93,7 @@ def _check_views(ddl: Ddl, database: Database) -> None:
             raise _stopped_by(relation.name, database, error.message) from None
         for column, output in zip(relation.columns, outputs, strict=False):
             if output.type not in (column.type_oid, oids.UNKNOWN):
-                raise _stopped_by(relation.name, database, f'column "{column.name}" has another type')
+                raise _stopped_by(relation.name, database, f'column "{column.name}" has a different type')
 
 
 def _stopped_by(view: str, database: Database, reason: str) -> QueryError:
@@ -105,7 +106,7 @@ def _stopped_by(view: str, database: Database, reason: str) -> QueryError:
 
 
 def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, str]:
-    """The settings after SET, RESET or RESET ALL."""
+    """Return the settings after applying a SET, RESET or RESET ALL."""
     name, value = stored_setting(ddl, setting)
     key = ascii_lower(name)
     if key in SUPERUSERS and ddl.ctx.access is not None:
@@ -113,7 +114,7 @@ def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, 
     if value is not None and key in _FIXED:
         raise QueryError(_FIXED[key].format(name), "55P02")
     changed = {known: kept for known, kept in settings.items() if name and (known == name or ascii_lower(known) != key)}
-    if ddl.ctx.access is not None:  # RESET ALL leaves what a superuser has set
+    if ddl.ctx.access is not None:  # RESET ALL preserves superuser-only settings
         changed |= {known: kept for known, kept in settings.items() if known in SUPERUSERS or is_locked(ddl, known)}
     if value is None:
         changed.pop(name, None)

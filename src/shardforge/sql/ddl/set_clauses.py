@@ -1,4 +1,4 @@
-"""The values in SET, as a statement and as a clause of a role, database or function.
+"""Parses the values of SET, both as a statement and as a clause of a role, database or function.
 
 Source: PostgreSQL 15, src/backend/utils/misc/guc.c (flatten_set_variable_args).
 """
@@ -43,7 +43,7 @@ class _SessionSettings(Protocol):
 
 
 def value_of(node: Node) -> str:
-    """The value that a VariableSetStmt gives. Raises: 22023."""
+    """Flatten the arguments of a VariableSetStmt to a string. Raises: 22023."""
     name, values = node["name"], [constant(arg) for arg in node["args"]]
     if len(values) > 1 and name.lower() not in _LISTS:
         raise QueryError(f"SET {name} takes only one argument", "22023")
@@ -51,12 +51,12 @@ def value_of(node: Node) -> str:
 
 
 def is_locked(ddl: Ddl, name: str) -> bool:
-    """Whether this is a parameter of the audit log, and the user may neither store nor remove it."""
+    """Whether this is an audit log parameter that the current user may neither store nor remove."""
     return name.startswith("pgaudit.") and ddl.ctx.access is not None
 
 
 def stored_setting(ddl: Ddl, node: Node) -> tuple[str, str | None]:
-    """(name, value) that a SET clause leaves in the catalog. RESET has no value, and RESET ALL no name either.
+    """The (name, value) to store for a SET clause. RESET has no value, and RESET ALL has no name either.
 
     Raises: 42704, 42602, 22023, 42501.
     """
@@ -68,7 +68,7 @@ def stored_setting(ddl: Ddl, node: Node) -> tuple[str, str | None]:
         value = value_of(node)
         settings.check_stored(name, value)
     elif node["kind"] == "VAR_SET_MULTI":
-        raise unsupported(f"SET {node['name']} in this place")
+        raise unsupported(f"SET {node['name']} in this context")
     elif node["kind"] == "VAR_SET_CURRENT":
         value = settings.show(name)
     known = pgdata.settings().get(name)
@@ -83,7 +83,7 @@ def check_named_objects(ddl: Ddl, settings: Iterable[tuple[str, str]]) -> None:
 
 
 def constant(node: Node) -> str:
-    """One value as text."""
+    """Convert one argument of SET to text."""
     match node:
         case {"A_Const": {"sval": value}}:
             return str(value.get("sval", ""))
@@ -110,7 +110,7 @@ def constant(node: Node) -> str:
 
 
 def _interval(text: str, modifiers: list[Node]) -> str:
-    """The interval of SET TIME ZONE INTERVAL, cut to the fields that it names."""
+    """Format the interval of SET TIME ZONE INTERVAL, truncated to the specified fields."""
     numbers = [int(constant(modifier)) for modifier in modifiers]
     typmod = interval_typmod_in(numbers) if numbers else -1
     value = parse_interval(text, numbers[0] & FULL_RANGE) if numbers else parse_interval(text)

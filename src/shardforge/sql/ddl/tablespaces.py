@@ -1,4 +1,4 @@
-"""The statements that name a tablespace. Everything is in the default one, so none of them moves anything.
+"""Validates statements that name a tablespace. All data is in the default tablespace, so nothing is moved.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepSetTableSpace, AlterTableMoveAll).
 """
@@ -20,7 +20,7 @@ _TAGS: Final = {
 
 
 def check_tablespace(name: str) -> None:
-    """Raises: 42704 or 22023 unless a relation can be in that tablespace."""
+    """Raise 42704 or 22023 unless `name` is the default tablespace."""
     if name == _GLOBAL:
         raise QueryError("only shared relations can be placed in pg_global tablespace", "22023")
     if name != DEFAULT_TABLESPACE:

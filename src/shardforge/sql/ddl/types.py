@@ -1,4 +1,4 @@
-"""Types in DDL: from a TypeName node to what it means, with PostgreSQL's errors.
+"""Resolves the TypeName nodes in DDL statements to types, raising PostgreSQL's errors.
 
 Source: PostgreSQL 15, src/backend/parser/parse_type.c.
 """
@@ -36,7 +36,7 @@ SERIALS: Final = {
 
 
 def serial_type(node: Node) -> int:
-    """The integer type behind serial and its kin; 0 for any other type."""
+    """The integer type underlying serial, bigserial or smallserial; 0 for any other type."""
     names = strings(node.get("names", []))
     if len(names) != 1:
         return 0
@@ -47,7 +47,7 @@ def serial_type(node: Node) -> int:
 
 
 def column_type(ddl: Ddl, node: Node, column: str) -> WrittenType:
-    """A column's type. Raises: 42704 unknown, 42P16 pseudo-type, 0A000 not supported."""
+    """Resolve a column's type. Raises: 42704 if unknown, 42P16 for a pseudo-type, 0A000 if unsupported."""
     written = type_name(ddl, node)
     oid = written.oid
     found = type_by_oid(oid)
@@ -58,7 +58,7 @@ def column_type(ddl: Ddl, node: Node, column: str) -> WrittenType:
 
 
 def require_storable(ddl: Ddl, oid: int, position: int = 0) -> None:
-    """0A000 unless a table can have values of the type."""
+    """Raise 0A000 unless values of the type can be stored in a table."""
     yield_point()
     found = type_by_oid(oid)
     row = ddl.catalog.row_type(found.element or oid)
@@ -80,7 +80,7 @@ def require_usage(ddl: Ddl, oid: int) -> None:
 
 
 def type_name(ddl: Ddl, node: Node) -> WrittenType:
-    """The type that a TypeName means. Raises: 42704, 42601."""
+    """Resolve a TypeName node. Raises: 42704, 42601."""
     if node.get("setof"):
         raise QueryError("SETOF is not allowed here", "42601", position=position_of(node))
     if node.get("pct_type"):

@@ -1,8 +1,9 @@
-"""This package does the part of DDL that reads all rows of a table: index builds, constraint checks and rewrites.
+"""Implements the parts of DDL that read every row of a table: index builds, constraint validation and rewrites.
 
-`by_rows` works row by row in the node. `by_workers` and `checks` hand whole columns to a worker process (`sql.bulk`),
-and `questions` evaluates what the worker cannot. `rewrite` copies a table into new storage, `conversion` says what
-becomes of each row, and `catchup` applies what others commit meanwhile. `writer` writes the new keys.
+`by_rows` processes one row at a time in the node's own process. `by_workers` and `checks` delegate to worker processes
+(`sql.bulk`), which work on whole columns, and `questions` evaluates the expressions that workers cannot. `rewrite`
+copies a table into new storage, `conversion` maps each old row to its new form, and `catchup` applies the changes that
+commit during the copy. `writer` writes the new keys.
 
-Invariant: new keys are written under a marker, by which they are removed if the statement fails.
+Invariant: a cleanup marker covers all new keys, so that they are removed if the statement fails.
 """

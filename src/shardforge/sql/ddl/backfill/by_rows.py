@@ -1,7 +1,8 @@
-"""Work over all rows of a table: building an index, verifying a new constraint; for rewriting see `rewrite`.
+"""Builds indexes and validates new constraints by scanning a table. For table rewrites, see `rewrite`.
 
-The table is locked against writers, so its rows are those of the newest committed versions and the transaction's own
-writes; or another transaction gives the snapshot that is read.
+Normally the table is locked against writers, and a scan sees the latest committed rows plus the transaction's own
+writes. Alternatively, the caller passes another transaction (`reading`), whose snapshot is scanned.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c, catalog/index.c.
 """
 
@@ -48,7 +49,7 @@ Evaluate = Callable[[Row], Any]
 
 
 def row_writer(ddl: Ddl, table: Table) -> RowWriter:
-    """Keys, entries and codec of the table's rows, with its index expressions bound."""
+    """Build the encoder for the table's rows, keys and index entries, with the index expressions bound."""
     bound: dict[int, list[tree.Expression | None]] = {
         index.id: _bound_columns(ddl, table, index) for index in table.indexes
     }
@@ -59,7 +60,7 @@ def row_writer(ddl: Ddl, table: Table) -> RowWriter:
 
 
 def index_writer(ddl: Ddl, table: Table, index: Index) -> IndexWriter:
-    """The entries of one index of the table."""
+    """Build the encoder for the entries of one index."""
     position = stored_positions(table)
     layout = {tree.ColumnId(attnum): offset for attnum, offset in position.items()}
     return IndexWriter(
@@ -80,7 +81,7 @@ def _bound_predicate(ddl: Ddl, table: Table, index: Index) -> tree.Expression | 
 async def _scan(
     ddl: Ddl, table: Table, reading: Transaction | None = None
 ) -> AsyncGenerator[list[tuple[bytes, bytes]]]:
-    """Chunks of (row key, row bytes), every row of the table once."""
+    """Scan the whole table in chunks of (row key, encoded row)."""
     transaction = reading or _newest(ddl)
     async with aclosing(transaction.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:
         async for chunk in chunks:
@@ -88,28 +89,28 @@ async def _scan(
 
 
 def _newest(ddl: Ddl) -> Transaction:
-    """The statement's own transaction, about to read what is newest."""
+    """Return the statement's own transaction, refreshed to read the latest commits."""
     transaction = ddl.transaction
-    transaction.begin_statement()  # of READ COMMITTED, as DDL is carried out: `Transaction.as_of_now`
+    transaction.begin_statement()  # DDL runs with READ COMMITTED semantics: see `Transaction.as_of_now`
     return transaction
 
 
 async def scan_rows(
     ddl: Ddl, table: Table, reading: Transaction | None = None
 ) -> AsyncGenerator[list[tuple[bytes, Row]]]:
-    """Chunks of (row key, row in the newest layout), every row of the table once; as `reading` sees them."""
+    """Scan the whole table in chunks of (row key, row in the newest layout), using `reading` if given."""
     decode = None
     async with aclosing(_scan(ddl, table, reading)) as chunks:
         async for chunk in chunks:
             for start in range(0, len(chunk), ROWS_A_TURN):
-                decode = decode or row_codec(table).decode  # most tables that migrations change have no rows
+                decode = decode or row_codec(table).decode  # lazily: most tables that migrations change are empty
                 part = chunk[start : start + ROWS_A_TURN]
                 yield [(key, decode(value)) for key, value in part]
-                await yield_now()  # a scan in memory never waits: let others run
+                await yield_now()  # an in-memory scan never waits, so yield to other tasks
 
 
 async def has_rows(ddl: Ddl, table: Table, *, more_than: int = 0) -> bool:
-    """Whether the table has a row, or more than `more_than`."""
+    """Whether the table has more than `more_than` rows."""
     found = 0
     async with aclosing(_scan(ddl, table)) as chunks:
         async for chunk in chunks:
@@ -123,7 +124,7 @@ async def has_rows(ddl: Ddl, table: Table, *, more_than: int = 0) -> bool:
 
 
 def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
-    """An expression over the table's columns as a function of a row in its newest layout."""
+    """Compile an expression over the table's columns into a function of a row in the newest layout."""
     layout = {tree.ColumnId(i): at for i, at in stored_positions(table).items()}
     compiled = compile_expression(expression, layout)
     context = ddl.ctx.execution
@@ -134,7 +135,7 @@ def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
 
 
 def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> QueryError:
-    """The error for two rows with the same unique key."""
+    """Build the error for two rows with the same unique key."""
     key = index_builder(ddl, table).index_key(table, index, values)
     return QueryError(
         f'could not create unique index "{index.name}"',
@@ -147,12 +148,12 @@ def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> Qu
 
 
 def index_builder(ddl: Ddl, table: Table) -> Viewer:
-    """The viewer of an index build's errors. An index is built as the table's owner."""
+    """The `Viewer` that decides which values an index build's errors show. Builds run as the table's owner."""
     return Viewer(access_of(ddl.catalog, ddl.catalog.role_by_id(table.owner)), ddl.ctx.execution.eval)
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
-    """The entries of one index, to be removed. The guards of its constraint stay (`deferrable_keys`)."""
+    """A marker that deletes one index's entries, but not its constraint's guard keys (see `deferrable_keys`)."""
     unguarded = replace(index, deferrable=False, exclusion=())
     indexes = tuple(unguarded if one.id == index.id else one for one in table.indexes)
     return codec.Dropped(replace(table, indexes=indexes), (index.number,))
@@ -175,7 +176,7 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     await writer.finish()
     if ddl.transaction.kept_snapshot is not None and index.unique:
         ddl.transaction.built_indexes += (_has_key(IndexSpace(table, index)),)
-    if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # it may see rows that the index lacks
+    if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # its snapshot may see rows the index lacks
         ddl.store.note_unseen([index.id])
     await ddl.put(table)
     if index.deferrable and not index.exclusion:
@@ -198,26 +199,26 @@ async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWrite
     except DuplicateKeyError as error:
         transaction = _newest(ddl)
         row_key = error.row_key or (error.key and await transaction.get(error.key)) or b""
-        if stored := row_key and await transaction.get(row_key):  # a worker has named the row, so none is searched
+        if stored := row_key and await transaction.get(row_key):  # a worker identified the row, so skip the search
             raise duplicate(ddl, table, index, entries.values(row_codec(table).decode(stored), context)) from None
         await _refuse_duplicates(ddl, table, entries)
         raise AssertionError("the duplicate's rows are in the table, which is locked") from None
 
 
 def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
-    """Tells whether a key is one of the index."""
+    """Return a predicate for whether a key belongs to the index."""
     spans, owns = space.whole(), space.owner()
     return lambda key: any(start <= key < end for start, end in spans) and (owns is None or owns(key))
 
 
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
-    """23505 when two rows have the same key in an index whose entries do not tell."""
+    """Raise 23505 if two rows have the same key in an index whose entries do not enforce uniqueness."""
     if not await are_distinct(ddl, table, index):
         await _refuse_duplicates(ddl, table, index_writer(ddl, table, replace(index, unique=True)))
 
 
 async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> None:
-    """Raise 23505 for the first of two rows with one entry. As in PostgreSQL, errors of expressions come first."""
+    """Raise 23505 for the first of two rows with the same entry. As in PostgreSQL, expression errors come first."""
     context, twice = ddl.ctx.execution, b""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, table):
@@ -236,9 +237,11 @@ async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> No
 
 
 async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
-    """Test the rows that may break a rule: all of a small table, and of a large one those that workers cannot clear."""
+    """Run `test` on the rows that may violate a rule: all of a small table, or those that workers flag in a
+    large one.
+    """
     tested, is_chosen = 0, False
-    first_rows = ddl.ctx.bulk.threshold("check") // 200  # an estimate of the table's size costs as much as these
+    first_rows = ddl.ctx.bulk.threshold("check") // 200  # estimating the table's size costs as much as these rows
     async with aclosing(scan_rows(ddl, table)) as chunks:
         async for chunk in chunks:
             if not is_chosen and tested >= first_rows:
@@ -252,7 +255,7 @@ async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
 
 
 async def verify_condition(ddl: Ddl, table: Table, condition: tree.Expression, error: Callable[[], QueryError]) -> None:
-    """Raise the error when a condition is false for a row."""
+    """Raise `error()` if the condition is false for any row."""
     holds = evaluator(ddl, table, condition)
 
     async def test(rows: Sequence[Row]) -> None:
@@ -263,7 +266,7 @@ async def verify_condition(ddl: Ddl, table: Table, condition: tree.Expression, e
 
 
 def contains_nulls(ddl: Ddl, table: Table, column: str) -> QueryError:
-    """The error for a NOT NULL that rows already break."""
+    """Build the error for a NOT NULL constraint that existing rows violate."""
     return QueryError(
         f'column "{column}" of relation "{table.name}" contains null values',
         "23502",
@@ -295,32 +298,32 @@ def _violated(ddl: Ddl, table: Table, check: Check) -> QueryError:
 
 
 async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
-    """23514 when a row does not satisfy the check."""
+    """Raise 23514 if any row violates the check."""
     condition = expressions.bind(ddl, table, check.expression)
     await verify_condition(ddl, table, condition, lambda: _violated(ddl, table, check))
 
 
 def checks_over(table: Table, attnums: Collection[int]) -> list[Check]:
-    """The valid CHECKs that read one of these columns."""
+    """The validated CHECK constraints that read any of these columns."""
     valid = [check for check in table.checks if check.validated] if attnums else []
     return [check for check in valid if not columns_read(table, check.expression).isdisjoint(attnums)]
 
 
 def columns_of_index(table: Table, index: Index) -> set[int]:
-    """The columns that decide which entries a row has in an index."""
+    """The columns that determine a row's entries in an index."""
     texts = filter(None, (*(part.expression for part in index.columns), index.predicate))
     computed = [columns_read(table, text) for text in texts]
     return {part.column_id for part in index.columns}.union(*computed)
 
 
 async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
-    """23502 when a row has NULL in the column."""
+    """Raise 23502 if any row has NULL in the column."""
     condition = tree.NullTest(expressions.bind(ddl, table, quote_identifier(column.name)), negated=True)
     await verify_condition(ddl, table, condition, lambda: contains_nulls(ddl, table, column.name))
 
 
 async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
-    """Verify the NOT NULL and the CHECKs of a virtual column that has other values now. No rewrite tests them."""
+    """Validate the NOT NULL and CHECK constraints of a virtual column whose values changed. No rewrite does so."""
     if column.not_null and (not column.not_null_constraint or column.not_null_constraint.validated):
         await verify_not_null(ddl, table, column)
     for check in checks_over(table, {column.id}):
@@ -328,14 +331,14 @@ async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 async def keep_referenced(ddl: Ddl, target: Table) -> None:
-    """Let nobody take rows away from a table, or from its partitions, that new foreign keys are about to refer to."""
+    """Lock the target of new foreign keys, and its partitions, so that no referenced row can be removed."""
     locked = await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE)
     for partition in partitions_of(ddl.catalog, locked):
         await keep_referenced(ddl, partition)
 
 
 async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Table) -> None:
-    """23503 when a row's key is not in the referenced table."""
+    """Raise 23503 if any row's key is missing from the referenced table."""
     rule = referenced(ddl.catalog, key, target)
     keys = ReferencedKeys(rule)
     position = stored_positions(table)

@@ -1,7 +1,7 @@
-"""Copying the rows of a table into new storage, or into a new index, by a worker: see `sql.bulk`.
+"""Uses worker processes (`sql.bulk`) to copy a table's rows into new storage or into a new index.
 
-The worker reads copies of the shards (`sql.bulk.sources`), so this process decodes no row.
-`source_of` asks whether workers are to read a table, and `_drive` takes its rows from there to a sink.
+Workers read copies of the shards (`sql.bulk.sources`), so this process does not decode any rows. `source_of` decides
+whether to use workers for a table, and `_drive` runs one worker over its share of the rows.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from shardforge.storage.estimation import cuts_of_span
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, Transaction
 
-INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
+INTERRUPTIBLE = False  # it assumes that the shard map changes only while it awaits
 
 TERMS_A_ROW: Final = 10
-"""A row counts so many times where it has an entry for each of its terms."""
+"""Weight of a row in the size estimate for an inverted index, which has one entry per term."""
 ROWS_A_WORKER: Final = limits.declare(__name__, "ROWS_A_WORKER", 200_000, small=10)
-"""With this many more another worker begins, if there is one."""
+"""One worker is used per this many rows, subject to availability."""
 FETCH_BYTES: Final = limits.declare(__name__, "FETCH_BYTES", 32 << 20, small=1000)
-"""A run of a concurrent build fetches so much from other nodes. The next run reads at a later timestamp."""
+"""Bytes that one run of a concurrent build fetches from other nodes. The next run reads at a later timestamp."""
 
 
 class Source(NamedTuple):
@@ -53,11 +53,11 @@ class Source(NamedTuple):
     table: Table
     timestamp: Timestamp
     rows: int
-    """It has about this many, or more."""
+    """An estimate of the row count, which may be only a lower bound."""
 
 
 class _UnfitRowError(Exception):
-    """A row cannot be in the new table. The way by rows finds it, and raises its error."""
+    """A row is invalid for the new table. The row-by-row fallback finds it and raises the actual error."""
 
 
 async def source_of(
@@ -69,16 +69,18 @@ async def source_of(
     *,
     exact: bool = True,
 ) -> Source | None:
-    """The rows that `reading` sees, or else the newest ones. None: the node is to take them one by one.
+    """Decide whether workers should read the table. Returns None if the node must process it row by row.
 
-    The entries of `indexes` are made of them. `exact` is false if the caller has a reason against workers.
+    The source is the snapshot of `reading`, or else the latest commits. `indexes` are the indexes to be built from it.
+    The caller passes `exact=False` to rule out workers.
     """
     chooser, coordinator, spans = ddl.ctx.bulk, ddl.store.coordinator, IndexSpace(table, table.indexes[0]).whole()
     if not exact or has_own_writes(ddl, spans) or any(i.state == "delete_only" or not i.is_computable for i in indexes):
         chooser.choose(kind, exact=False)
         return None
     timestamp = await (coordinator.oracle.next() if reading is None else reading.read_timestamp())
-    await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))  # a large commit counts too
+    # So the estimate includes large commits.
+    await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     least, spare = chooser.threshold(kind), 1 if ddl.ctx.workers is None else ddl.ctx.workers.spare
     rows = await rows_in(ddl, table, least=least, enough=max(least, ROWS_A_WORKER * spare))
     workers = chooser.choose(kind, rows * (TERMS_A_ROW if any(index.inverted for index in indexes) else 1))
@@ -86,16 +88,16 @@ async def source_of(
 
 
 def has_own_writes(ddl: Ddl, spans: Sequence[Bounds]) -> bool:
-    """Whether the statement's transaction may have written keys of the spans. A worker would not see them."""
+    """Whether the statement's transaction may have written to the spans. Workers would not see those writes."""
     transaction = ddl.transaction
     return transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans)
 
 
 async def rows_in(ddl: Ddl, table: Table, *, least: int, enough: int) -> int:
-    """About how many rows a table has, or at least `enough`.
+    """Estimate a table's row count, stopping once it reaches `enough`.
 
-    A sample costs as much as a small index. So the statistics are believed if they say `least` rows or more, and the
-    table is within one shard: then it does little harm if they are old.
+    Sampling costs as much as building a small index. So the statistics are trusted if they report at least `least` rows
+    and the table is in a single shard, where stale statistics do little harm.
     """
     known, coordinator = int(ddl.catalog.statistics.rows_of(table)), ddl.store.coordinator
     if (
@@ -107,7 +109,7 @@ async def rows_in(ddl: Ddl, table: Table, *, least: int, enough: int) -> int:
 
 
 def parts_of(ddl: Ddl, source: Source, *, alone: bool = False) -> list[list[Bounds]]:
-    """The spans of the rows, for each worker that is worth it."""
+    """Split the table's spans into one list per worker, using only as many workers as the size justifies."""
     spans = IndexSpace(source.table, source.table.indexes[0]).whole()
     count = 1 if alone else min(source.workers.spare, max(1, source.rows // ROWS_A_WORKER))
     if count > 1 and len(spans) == 1:
@@ -123,7 +125,7 @@ def parts_of(ddl: Ddl, source: Source, *, alone: bool = False) -> list[list[Boun
 
 
 async def together[T](work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-    """The results of all coroutines. When one fails, the others are given up. A single one runs in this task."""
+    """Run coroutines concurrently, cancelling the rest if one fails. A single coroutine runs in this task."""
     if len(work) == 1:
         return [await work[0]]
     running = [asyncio.create_task(one) for one in work]  # noqa: TID251
@@ -143,7 +145,7 @@ async def _drive(
     *,
     one_run: bool = False,
 ) -> bytes:
-    """Take the rows in ascending spans through a worker to its sink, and return the key at which the rest begins."""
+    """Run a worker over the rows in ascending `spans` and pass its output to `adder`. Returns the resume key."""
     work, table, timestamp = adder.work, source.table, source.timestamp
     fetch_bytes = FETCH_BYTES if one_run else INFINITY
     copies = await engine_copies(ddl.store.coordinator, table, spans, timestamp, work, fetch_bytes)
@@ -168,7 +170,7 @@ async def _drive_all(
     *,
     alone: bool,
 ) -> int:
-    """Drive all parts side by side, and return the number of keys in the first index. Raises: DuplicateKeyError."""
+    """Run all parts concurrently and return the number of keys in the first index. Raises: DuplicateKeyError."""
     parts = parts_of(ddl, source, alone=alone or questions.may_wait)
     async with AsyncExitStack() as stack:
         adders = [Adder(await stack.enter_async_context(await source.workers.take()), ingest) for _ in parts]
@@ -189,10 +191,10 @@ async def copy_by_files(
     *,
     exact: bool = True,
 ) -> bool:
-    """Write the rows of `old` as those of `new`, or entries of these indexes only. False: that is to be done by rows.
+    """Use workers to write the rows of `old` as rows of `new`, or only the entries of `indexes` if any are given.
 
-    What is read is what is newest, of a table that is locked, or what `reading` sees.
-    Raises: DuplicateKeyError.
+    Reads the snapshot of `reading`, or else the latest state of the table, which must then be locked. Returns False if
+    the caller must fall back to the row-by-row path. Raises: DuplicateKeyError.
     """
     written = [index for index in new.indexes if not indexes or index.number in indexes]
     exact = exact and not writer.inside
@@ -200,25 +202,25 @@ async def copy_by_files(
     if source is None:
         return False
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
-    await writer.begin()  # or each part would place a marker
+    await writer.begin()  # otherwise each part would write its own cleanup marker
     try:
         rows = await _drive_all(ddl, source, Questions(ddl, new, indexes), writer.ingest, progress, alone=numbered)
     except _UnfitRowError:
-        return False  # what was written stays behind the marker of the statement, which fails
+        return False  # the statement will fail, and its cleanup marker covers what was written
     if numbered:
         await ddl.store.row_numbers.continue_rowids_after(new.storage_id, rows)
     return True
 
 
 async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
-    """Whether a worker has found that no two rows have the same key in an index whose entries do not tell."""
+    """Whether workers proved the keys distinct, for an index whose entries do not enforce uniqueness."""
     ddl.transaction.begin_statement()
     source = await source_of(ddl, "check", table, ddl.transaction, [index])
     return source is not None and await _distinct_entries(ddl, source, index) is not None
 
 
 async def _distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | None:
-    """How many entries the rows need in an index; None if two are the same. It writes none."""
+    """Count the entries that the rows need in an index, without writing any. Returns None on a duplicate."""
     indexes = tuple(replace(one, unique=True) if one.id == index.id else one for one in source.table.indexes)
     questions = Questions(ddl, replace(source.table, indexes=indexes), (index.number,))
     try:
@@ -228,10 +230,13 @@ async def _distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | Non
 
 
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
-    """Write the entries of the rows that are there, while others write both. False: that is to be done by rows.
+    """Use workers to backfill an index while other transactions write to the table and the index.
 
-    A run is the entries as they are at one moment, under that moment's timestamp: what others write later is newer.
-    It holds up those who read versions by their time, so it cannot wait for a user's function.
+    The work is split into runs. Each run reads the rows at one timestamp and ingests their entries at that same
+    timestamp, so later writes supersede them. A run in progress blocks readers that follow versions in timestamp order,
+    so it must not wait for a user-defined function.
+
+    Returns False if the caller must fall back to the row-by-row path.
     """
     questions = Questions(ddl, table, (index.number,))
     source = await source_of(ddl, "index", table, None, [index], exact=not questions.may_wait)
@@ -253,7 +258,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 async def _fill_run(
     ddl: Ddl, source: Source, spans: Sequence[Bounds], questions: Questions, progress: IndexProgress
 ) -> bytes:
-    """Drive one run at a moment of its own. Raises: RefusedError, DuplicateKeyError."""
+    """Execute one run at a new timestamp. Raises: RefusedError, DuplicateKeyError."""
     entries = IndexSpace(source.table, questions.indexes[0]).whole()
     async with await source.workers.take() as work, moment(ddl.store.coordinator, entries) as now:
 
@@ -267,13 +272,13 @@ async def _fill_run(
 async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
     if space.place() is None:
         return sum([count async for count in reading.count(space.whole())])
-    return sum([len(chunk) async for chunk in reading.scan_index(space)])  # its spans hold other tables too
+    return sum([len(chunk) async for chunk in reading.scan_index(space)])  # its spans also contain other tables
 
 
 async def _all_have_entries(ddl: Ddl, source: Source, index: Index) -> bool:
-    """Whether a unique index that others keep up has an entry for each row: of two rows with one key, one has none.
+    """Whether a concurrently built unique index has an entry for every row. Duplicate keys would share one.
 
-    Who looked for a key before its entry was there may not have committed yet, and so is waited for.
+    First waits for current writers: one that checked a key before its entry was backfilled may not have committed yet.
     """
     table = source.table
     await ddl.outlast_writers(table)

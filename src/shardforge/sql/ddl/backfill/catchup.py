@@ -1,9 +1,10 @@
-"""The concurrent commits to a table while its rows are copied, applied to the copy.
+"""Applies the changes that commit during an online table rewrite to the new copy.
 
-A change takes out what is stored of the row as it was, and stores it as it is. Several changes of one row count as one.
-What was stored is read there and not computed again: a volatile default had another value then.
+Each change deletes the keys of the old row version from the copy and writes those of the new version. Multiple changes
+to one row are coalesced. The old row is read from the copy instead of being recomputed, because a volatile default
+would produce a different value.
 
-Invariant: commits are applied whole, so that no unique value that moves from one row to another is there twice.
+Invariant: a commit is always applied as a whole, so a unique value that moves between rows never appears twice.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.feeds.feed import Change, Feed, changes
 
 CHANGES_A_COMMIT: Final = limits.declare(__name__, "CHANGES_A_COMMIT", 1000, small=2)
-"""A transaction that made more is applied in several commits, and held in memory till then."""
+"""Changes applied per commit. A larger transaction is buffered in memory and applied in several commits."""
 
 
 async def catch_up(ddl: Ddl, feed: Feed, conversion: Conversion, writer: BulkWriter) -> int:
-    """Apply what was committed up to now, and tell how many changes that was. Raises what copying raises."""
+    """Apply all changes committed so far and return their count. Raises the same errors as `conversion.copy`."""
     applied = 0
     async with aclosing(_portions(feed)) as portions:
         async for portion in portions:
@@ -36,7 +37,7 @@ async def catch_up(ddl: Ddl, feed: Feed, conversion: Conversion, writer: BulkWri
 
 
 async def _portions(feed: Feed) -> AsyncGenerator[list[Change]]:
-    """The changes in order, cut between commits."""
+    """Yield the changes in order, in batches that end at commit boundaries."""
     portion: list[Change] = []
     async for batch in changes(feed):
         for change in batch:
@@ -54,7 +55,7 @@ async def _apply(ddl: Ddl, portion: Sequence[Change], conversion: Conversion, wr
     if len(portion) <= CHANGES_A_COMMIT:
         await _exchange(ddl, before, after, conversion, writer)
         return
-    # Too many for one commit here: everything is taken out before anything is stored.
+    # Too large for one commit. Delete all old versions before writing any new ones.
     for some in _pieces(before):
         await _exchange(ddl, some, (), conversion, writer)
     for some in _pieces(after):
@@ -74,7 +75,7 @@ async def _exchange(
     conversion: Conversion,
     writer: BulkWriter,
 ) -> None:
-    """Take out what is stored of these rows, and store these, in one commit."""
+    """Delete the `before` rows from the copy and write the `after` rows, in one commit."""
     decode = conversion.decode
     reading = ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     try:
@@ -90,11 +91,11 @@ async def _exchange(
 
 
 async def _stored(reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
-    """The stored pairs of these rows, index entries too."""
+    """The key-value pairs that the copy holds for these rows, including index entries."""
     stored: dict[bytes, bytes] = {}
     keys = [await conversion.key(source) for source in old]
     for key, value in zip(keys, await reading.get_many(keys), strict=True):
-        assert value is not None, "the row was copied, or stored when it came"
+        assert value is not None, "the row was copied, or written by an earlier change"
         _, *entries = conversion.pairs(conversion.rows.decode(value))
         stored[key] = value
         stored.update((entry.key, key) for entry in entries)
@@ -107,7 +108,7 @@ async def _to_store(
     new: Iterable[Row],
     gone: dict[bytes, bytes],
 ) -> dict[bytes, bytes]:
-    """The pairs to store for these rows once the obsolete ones are removed. Raises: 23505."""
+    """The key-value pairs to write for these rows, given that `gone` is deleted. Raises: 23505."""
     come: dict[bytes, bytes] = {}
     doubtful: dict[bytes, tuple[Pair, Row]] = {}
     for source in new:

@@ -1,7 +1,7 @@
-"""Workers test a constraint on the rows of a table: see `sql.bulk.checking`.
+"""Uses worker processes to validate a constraint against a table's rows (see `sql.bulk.checking`).
 
-They read at the snapshot of the transaction that would read the rows otherwise. So a table and the one that it refers
-to are seen at one moment, also while others write to both.
+Workers read at the snapshot of the transaction that would otherwise scan the rows. A table and the table that it
+references are therefore seen at the same timestamp, even while other transactions write to both.
 """
 
 from __future__ import annotations
@@ -31,19 +31,21 @@ from shardforge.txn.coordinator import Transaction
 
 Rule = Holds | Belongs | Referenced
 type Test = Callable[[Sequence[Row]], Awaitable[None]]
-"""Raises the error for the first row that breaks a rule. It reads only the columns that the rule names."""
+"""Raises the error for the first row that violates a rule. It reads only the columns that the rule uses."""
 
 TARGET_ROWS_MIN: Final = limits.declare(__name__, "TARGET_ROWS_MIN", 500, small=1)
-"""The node finds all keys of a smaller table sooner than a worker has a copy of it."""
+"""Below this size, the node looks up a referenced table's keys faster than a worker can get a copy of it."""
 _INTEGERS: Final = frozenset(("int2", "int4", "int8"))
 
 
 async def verify_by_files(ddl: Ddl, table: Table, typed: Table, reading: Transaction, rule: Rule, test: Test) -> bool:
-    """Have workers read the rows, and test those that they cannot clear. False: that is to be done by rows.
+    """Have workers scan the rows, and run `test` on those that they cannot prove valid.
 
-    `typed` is the table with the types in which the rule reads the columns. A rewrite may have changed them.
+    `typed` is the table with the column types that the rule expects, which a rewrite may have changed. Returns False if
+    the caller must fall back to the row-by-row path.
     """
-    exact = isinstance(rule, Referenced) or not any(map(is_volatile, rule.expressions))  # or each row needs its call
+    # A volatile one must run per row.
+    exact = isinstance(rule, Referenced) or not any(map(is_volatile, rule.expressions))
     source = await source_of(ddl, "check", table, reading, exact=exact)
     if source is None:
         return False
@@ -73,7 +75,7 @@ async def verify_by_files(ddl: Ddl, table: Table, typed: Table, reading: Transac
 
 
 def _formula(table: Table, rule: Rule) -> tuple[Formula, bool]:
-    """What a worker reads and evaluates, and whether the rule is only that a stored column is not NULL."""
+    """The formula for workers to evaluate, and whether the rule is a plain NOT NULL on a stored column."""
     if isinstance(rule, Referenced):
         return Formula(typed_columns(table, rule.key.columns), b""), False
     match rule:
@@ -83,14 +85,17 @@ def _formula(table: Table, rule: Rule) -> tuple[Formula, bool]:
 
 
 async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp: Timestamp, work: Work) -> Refers:
-    """A foreign key of a table with so many rows, with copies of the referenced keys if a worker is to look there."""
+    """Describe a foreign key for a worker, with a copy of the referenced keys if the worker should look them up.
+
+    `rows` is the size of the referencing table.
+    """
     key, target, index, coordinator = rule.key, rule.target, rule.index, ddl.store.coordinator
     spans = IndexSpace(target, index).whole()
     if not _has_same_keys(table, rule) or has_own_writes(ddl, spans):
         return Refers(key, target, index)
     theirs = await rows_in(ddl, target, least=TARGET_ROWS_MIN, enough=rows * READS_A_SEEK)
     is_here = all(coordinator.client.host.find(shard.id) is not None for shard in by_shard(coordinator, spans))
-    is_vast = theirs >= rows * READS_A_SEEK  # then the estimate has stopped, and few of the keys are wanted
+    is_vast = theirs >= rows * READS_A_SEEK  # the estimate stopped early, and few of the keys are needed
     if theirs < TARGET_ROWS_MIN or (is_vast and not is_here):
         return Refers(key, target, index)
     copies = await engine_copies(coordinator, target, spans, timestamp, work, index=index)
@@ -98,7 +103,7 @@ async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp
 
 
 def _has_same_keys(table: Table, rule: Referenced) -> bool:
-    """Whether the stored values of the referring columns give the keys of one referenced index, as they are."""
+    """Whether the referencing columns' stored values form keys of a single referenced index without conversion."""
     key, target = rule.key, rule.target
     if rule.parts is not None or not set(IndexSpace(target, rule.index).shard_key) <= set(key.target_columns):
         return False

@@ -1,7 +1,8 @@
-"""Rows of a table as the rows of its next storage: another layout, other keys, other places.
+"""Converts a table's rows for a rewrite, which may change their layout, primary key and shard key.
 
-Each column of the new layout is a function of an old row. Where a row goes to is the same whenever that is asked, so
-that it is found again; its other values may be drawn anew (`random()`, `nextval`).
+Each column of the new layout is a function of the old row. The new row's key must be deterministic, so that catch-up
+can find the row again. Its other values may differ on each evaluation (`random()`, `nextval`).
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTable).
 """
 
@@ -35,37 +36,37 @@ from shardforge.txn.coordinator import Transaction
 
 
 class Pair(NamedTuple):
-    """A stored pair of a row: itself under its key, and its key under each of its entries."""
+    """A key-value pair of a row: either the row under its key, or an index entry whose value is the row key."""
 
     key: bytes
     value: bytes
     unique: bool
     """Whether another row with the key is an error."""
     by: IndexWriter | None
-    """None: the row itself."""
+    """The index that the entry belongs to, or None for the row itself."""
 
 
 class Conversion:
-    """The conversion of the rows of `old` to those of `new`."""
+    """Converts rows of the table `old` to rows of `new`."""
 
     def __init__(
         self, ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
     ) -> None:
-        """`columns` gives each column of the new layout from an old row; None: a fresh row number.
+        """`columns` computes each column of the new layout from an old row. None means a new row number.
 
-        The CHECKs over the `changed` columns are tested.
+        CHECK constraints on the `changed` columns are validated.
         """
         self.old, self.new = old, new
         self.rows = rows = row_writer(ddl, new)
         self.decode = row_codec(old).decode
-        """A stored old row's values."""
+        """Decodes a stored row of the old table."""
         self.numbered = columns.index(None) if None in columns else -1
-        """Where the fresh row number goes, which is another each time."""
+        """Position of the newly allocated row number, which differs on each conversion, or -1."""
         self.is_plain = all(column is None or isinstance(column, Taken) for column in columns)
-        """Whether the new rows have nothing but what the old ones have."""
+        """Whether the new rows only carry over values from the old rows."""
         self._ddl = ddl
         checks = checks_over(new, changed)
-        # Any expression may run a user's code: the check of a domain, for example, is not in its text.
+        # Any expression may run user code, even if its text calls none, for example through a domain's CHECK.
         self._runs_owners_code = ddl.owner != new.owner and (bool(checks) or any(one.texts for one in new.indexes))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]
@@ -79,7 +80,7 @@ class Conversion:
         self.checks = [check_tester(ddl, new, check) for check in checks]
 
     async def row(self, source: Row) -> Row:
-        """The new row. Raises: 23502, 23514, and what its expressions raise."""
+        """Convert one row. Raises: 23502, 23514, and any error from the expressions."""
         row = tuple([function(source) for function in self._functions])
         at = self.numbered
         if at >= 0:
@@ -93,23 +94,23 @@ class Conversion:
         return row
 
     async def test(self, rows: Sequence[Row]) -> None:
-        """Raise 23514 when one of some new rows does not satisfy a check."""
+        """Raise 23514 if any of these new rows violates a check."""
         with self._as_owner():
             for row in rows:
                 for test in self.checks:
                     test(row)
 
     async def key(self, source: Row) -> bytes:
-        """Where the new row is."""
-        assert self.numbered < 0, "a fresh number cannot be found again"
+        """Compute the key that an old row has in the new storage."""
+        assert self.numbered < 0, "a newly allocated row number cannot be recomputed"
         return self.rows.row_key(tuple([function(source) for function in self._key_functions]))
 
     def _as_owner(self) -> AbstractContextManager[None]:
-        """Indexes and CHECKs run as the table's owner. USING and defaults are the statement's, and run as its user."""
+        """Index expressions and CHECKs run as the table's owner. USING and defaults run as the statement's user."""
         return self._ddl.ctx.as_owner(self.new) if self._runs_owners_code else nullcontext()
 
     def pairs(self, row: Row) -> list[Pair]:
-        """The stored pairs of a new row."""
+        """The key-value pairs to store for a new row."""
         rows = self.rows
         key = rows.row_key(row)
         pairs = [Pair(key, rows.encode(row), rows.table.indexes[0].unique, None)]
@@ -119,7 +120,7 @@ class Conversion:
         return pairs
 
     def duplicate(self, index: IndexWriter | None, row: Row) -> QueryError:
-        """The error for a row whose key in an index, or its own, is another's too."""
+        """Build the error for a duplicate key in `index`, or in the primary index if that is None."""
         if index is None:
             values = [row[place] for place in self._key_places]
             return duplicate(self._ddl, self.new, self.new.indexes[0], values)
@@ -128,7 +129,7 @@ class Conversion:
 
 
 class Taken:
-    """A column that has the old one's value, as it is or assigned to another type."""
+    """A column whose value is copied from the old row, either unchanged or through an assignment cast."""
 
     __slots__ = ("_value",)
 
@@ -136,7 +137,7 @@ class Taken:
         self._value = value
 
     def __call__(self, source: Row) -> Any:
-        """The value for an old row."""
+        """Compute the value from an old row."""
         return self._value(source)
 
 
@@ -145,7 +146,7 @@ def _no_value(source: Row) -> None:
 
 
 async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Transaction | None = None) -> None:
-    """Write all rows into the new storage, with their entries; those that `reading` sees.
+    """Write all rows and their index entries into the new storage, from the snapshot of `reading` if given.
 
     Raises: 23505, 23502, 23514.
     """
@@ -177,7 +178,7 @@ async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | No
 
 
 def _add(conversion: Conversion, writer: BulkWriter, row: Row) -> bool:
-    """Take a row; true when the writer must be flushed."""
+    """Buffer a row's pairs. Returns True if the writer must be flushed."""
     full = False
     for pair in conversion.pairs(row):
         unique = pair.unique if pair.by is None else pair.by.index.unique
@@ -189,7 +190,7 @@ def _add(conversion: Conversion, writer: BulkWriter, row: Row) -> bool:
 
 
 async def _found_twice(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> QueryError:
-    """The error for a key that two rows of different batches have: convert the rows again, keeping unique keys."""
+    """Build the error for a duplicate key that spans batches, by converting all rows again to find it."""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, conversion.old, reading):
         for _, source in chunk:
@@ -203,13 +204,13 @@ async def _found_twice(ddl: Ddl, conversion: Conversion, reading: Transaction | 
 
 
 def copied_columns(old: Table, new: Table) -> list[Evaluate | None]:
-    """Each column of the new layout that the old one has is copied, a row number too; where none was, one is drawn."""
+    """Column functions that copy each column from the old layout. A row number is allocated if there was none."""
     positions = {column_id: at for at, (column_id, _) in enumerate(old.layouts[-1])}
     columns: list[Evaluate | None] = []
     for column_id, _ in new.layouts[-1]:
         position = positions.get(column_id)
         if position is None:
-            assert column_id == ROWID_COLUMN, "the caller gives the values of other new columns"
+            assert column_id == ROWID_COLUMN, "the caller supplies the values of other new columns"
             columns.append(None)
         else:
             columns.append(Taken(_item(position)))

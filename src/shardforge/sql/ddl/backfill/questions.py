@@ -1,7 +1,8 @@
-"""The node's side of indexes with expressions or predicates: it tells workers what to compute, and answers them.
+"""Evaluates index expressions and predicates on behalf of the worker processes that build an index.
 
-A worker asks about the rows that it cannot evaluate (`sql.bulk.evaluation`). So the functions of users run in the
-session, and errors are raised there.
+The node sends each worker the formulas to compute. A worker sends back the rows that it cannot evaluate
+(`sql.bulk.evaluation`); these requests are called questions. User-defined functions therefore run in the session, and
+errors are raised there.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.stored.staleness import as_recorded
 
 ROWS_A_TURN: Final = 100
-"""The rows of one batch, which takes some milliseconds without yielding."""
+"""Rows processed between yields to the event loop. One batch takes a few milliseconds."""
 
 
 class Questions:
-    """Some indexes of a table that workers write."""
+    """Starts workers on a set of indexes of one table, and answers their evaluation requests."""
 
     def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:
-        """`numbers`: the key numbers of the indexes; none: all, the rows included."""
+        """`numbers` holds the key numbers of the indexes. Empty means all of them, including the rows themselves."""
         self._numbers = numbers
         self._ddl = ddl
         self._table = table
@@ -46,9 +47,9 @@ class Questions:
 
     @property
     def may_wait(self) -> bool:
-        """Whether an answer may have to wait, which only the statement's own task can do.
+        """Whether evaluation may block, which is only allowed in the statement's own task.
 
-        The bound trees tell, because a stored text does not name the functions in the checks of its domains.
+        This inspects the bound trees, because stored text does not show the functions that domain constraints call.
         """
         return any(calls_users_code(computed.expressions) for _, computed in self._computed.values())
 
@@ -59,7 +60,7 @@ class Questions:
     async def begin(
         self, work: Work, copies: tuple[ShardCopy, ...], old: Table, spans: Sequence[Bounds], timestamp: Timestamp
     ) -> None:
-        """Tell a worker to make the entries of the rows that `old` has in some spans."""
+        """Start a worker on building the entries for the rows of `old` in `spans`."""
         context = self._ddl.ctx.execution.eval
         settings = settings_of(context.settings, context.transaction_us, context.statement_us)
         table, numbers, folder = self._table, self._numbers, str(work.folder)
@@ -70,7 +71,7 @@ class Questions:
         )
 
     async def gather(self, work: Work) -> Progress:
-        """Let a worker go on, and answer what it asks meanwhile. Raises what the expressions raise."""
+        """Run a worker's next step and answer its evaluation requests. Raises any error from the expressions."""
         found: Progress = await work.call("gather", kind=Progress)
         while found.asked is not None:
             found = await work.call("gather", await self._answers(*found.asked), kind=Progress)

@@ -1,9 +1,11 @@
-"""Writing all rows of a table into a new storage: under the lock that keeps everybody away, or beside writers.
+"""Rewrites all rows of a table into new storage, either under an exclusive lock or online.
 
-Beside writers, under a lock that only keeps other DDL away: the rows of one moment are copied, then what was committed
-since is applied in rounds until little is left. Then everybody is kept away, for the last round and the new descriptor.
-A row's versions tell what was committed since (`txn.feed`, which keeps them from being collected), so that writers pay
-nothing for it. A failure leaves the marker under which all of it was written (`bulk`), and the rows are removed.
+An online rewrite starts under a lock that excludes only other DDL. It copies a snapshot of the rows, then applies the
+changes committed since in rounds until few remain. It then takes the exclusive lock for the last round and the
+descriptor update.
+
+The changes are read from row versions by `txn.feed`, which protects them from garbage collection, so writers do no
+extra work. If the rewrite fails, its cleanup marker (see `writer`) remains and the new rows are removed.
 """
 
 from __future__ import annotations
@@ -26,22 +28,22 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.feeds.feed import Feed
 
 ROWS_UNDER_THE_LOCK: Final = limits.declare(__name__, "ROWS_UNDER_THE_LOCK", 1000, small=2)
-"""A table of no more rows is rewritten under the lock: it takes less than a round beside writers."""
+"""Tables up to this size are rewritten under the exclusive lock, which is faster than one online round."""
 BATCH_BESIDE_WRITERS: Final = limits.declare(__name__, "BATCH_BESIDE_WRITERS", 500, small=3)
-"""Rows and entries a commit: nobody else runs while one is made ready and applied."""
+"""Rows and index entries per commit of an online rewrite. Preparing and applying one blocks the event loop."""
 LAST_ROUND_CHANGES: Final = limits.declare(__name__, "LAST_ROUND_CHANGES", 200, small=2)
 ROUNDS_MAX: Final = 20
-"""When writers are as fast as the rounds, these end here."""
+"""Limit on catch-up rounds, in case writers produce changes as fast as they are applied."""
 
 
 async def rewrite(
     ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
 ) -> Table:
-    """Write every row of `old` into a new storage in the layout of `new`, with all its indexes.
+    """Write every row of `old` into new storage in the layout of `new`, with all its indexes.
 
-    `columns` gives each column of the new layout from an old row; None: a fresh row number. Unless the table is locked
-    exclusively already, where a row goes to must not be volatile. The constraints over the `changed` columns are tested
-    again, some of them when the statement ends (`verification`). Raises: 23505, 23502, 23514.
+    `columns` computes each column of the new layout from an old row. None means a new row number. The new row key must
+    be deterministic unless the table is already locked exclusively. Constraints on the `changed` columns are validated
+    again, some of them at the end of the statement (`verification`). Raises: 23505, 23502, 23514.
     """
     new = replace(
         new,
@@ -71,7 +73,7 @@ async def rewrite(
 
 
 async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Evaluate]) -> Table:
-    """`rewrite`, where `values` gives the columns that change or are new, and the others are copied."""
+    """Like `rewrite`, where `values` computes the new or changed columns and all others are copied."""
     kept = replace(new, layouts=(tuple(item for item in new.layouts[-1] if item[0] not in values),))
     copied = iter(copied_columns(old, kept))
     columns = [values[column_id] if column_id in values else next(copied) for column_id, _ in new.layouts[-1]]
@@ -79,9 +81,9 @@ async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Ev
 
 
 async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
-    """Wait for the foreign keys that hold rows of a partition, because row locks do not follow into a new storage.
+    """Wait for foreign key checks that have locked rows of a partition: row locks do not move to new storage.
 
-    Their checks lock the table that they refer to, and not its partitions.
+    Those checks take a table lock on the referenced ancestor, not on its partitions.
     """
     if table.bound is not None:
         above = ddl.existing_table(table.bound.parent)
@@ -91,7 +93,7 @@ async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
 
 
 async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWriter) -> None:
-    """As `copy`, and the table is locked exclusively from a moment in it on."""
+    """Like `copy`, but concurrently with writers. The table is locked exclusively for the final round."""
     coordinator = ddl.store.coordinator
     space = IndexSpace(conversion.old, conversion.old.indexes[0])
     feed = await Feed.open(coordinator, space, ddl.ctx.execution.spill)

@@ -1,8 +1,9 @@
-"""Testing the constraints over columns whose values a statement has changed.
+"""Revalidates the cross-row constraints on columns whose values a DDL statement has changed.
 
-A rewrite tests what one row decides while it copies that row (`conversion`): NOT NULL, CHECK and unique keys. It notes
-the changed columns in `Ddl.changed_columns`. The constraints that compare rows are tested here, when the statement has
-done all its work: only then do all partitions and both ends of a foreign key have their new values.
+A rewrite validates NOT NULL, CHECK and immediate unique constraints as it copies each row (`conversion`), and records
+the changed columns in `Ddl.changed_columns`. The remaining constraints are validated here at the end of the statement,
+because only then do all partitions and both sides of a foreign key have their new values.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables).
 """
 
@@ -18,25 +19,25 @@ from shardforge.sql.ddl.indexes.exclusions import verify_exclusion
 
 
 async def verify_changed(ddl: Ddl) -> None:
-    """Test the deferrable keys, exclusions and foreign keys over the changed columns. Raises: 23505, 23P01, 23503."""
+    """Validate deferrable keys, exclusions and foreign keys on the changed columns. Raises: 23505, 23P01, 23503."""
     keys: dict[int, tuple[Table, ForeignKey]] = {}
     for oid, names in ddl.changed_columns.items():
         table = ddl.catalog.table_by_id(oid)
-        if table is None:  # a CASCADE has gone on to drop it
+        if table is None:  # a CASCADE has since dropped it
             continue
         await _verify_guarded(ddl, table, _attnums(table, names))
         for whole in _with_those_above(ddl, table):
             for source, key in foreign_keys_over(ddl, whole, _attnums(whole, names)):
-                if key.validated and source.partitioning is None:  # each partition has a key of its own
+                if key.validated and source.partitioning is None:  # each partition has its own copy of the key
                     keys[key.oid] = source, key
     for known, key in keys.values():
         source = await ddl.lock(known, TableLockMode.SHARE_ROW_EXCLUSIVE)
-        await keep_referenced(ddl, ddl.existing_table(key.target))  # a referenced table cannot be dropped alone
+        await keep_referenced(ddl, ddl.existing_table(key.target))  # the foreign key guarantees that it exists
         await verify_foreign_key(ddl, source, key, ddl.existing_table(key.target))
 
 
 def foreign_keys_over(ddl: Ddl, table: Table, attnums: set[int]) -> Iterator[tuple[Table, ForeignKey]]:
-    """The foreign keys from and to some columns of a table, each with the table that has it."""
+    """Yield (referencing table, foreign key) for each foreign key from or to the given columns of a table."""
     others = [ddl.catalog.table_by_id(oid) for oid in table.referenced_by if oid != table.id]
     for source in filter(None, (table, *others)):
         for key in source.foreign_keys:
@@ -47,7 +48,7 @@ def foreign_keys_over(ddl: Ddl, table: Table, attnums: set[int]) -> Iterator[tup
 
 
 async def _verify_guarded(ddl: Ddl, table: Table, attnums: set[int]) -> None:
-    """Test the constraints whose indexes take conflicting entries."""
+    """Validate the deferrable and exclusion constraints, whose indexes accept conflicting entries."""
     for index in table.indexes:
         if index.guarded and not attnums.isdisjoint(columns_of_index(table, index)):
             await (verify_exclusion if index.exclusion else verify_distinct)(ddl, table, index)
@@ -58,7 +59,7 @@ def _attnums(table: Table, names: set[str]) -> set[int]:
 
 
 def _with_those_above(ddl: Ddl, table: Table) -> Iterator[Table]:
-    """A table and those that it is a partition of. A foreign key to one of these may refer to its rows."""
+    """Yield a table and its partitioned ancestors. A foreign key to any of them may reference its rows."""
     yield table
     while table.bound is not None:
         table = ddl.existing_table(table.bound.parent)

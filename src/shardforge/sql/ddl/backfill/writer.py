@@ -1,12 +1,15 @@
-"""Writing many new keys for a DDL: entries of a new index, rows of a rewritten table.
+"""Writes the new keys of a DDL statement in bulk: the entries of a new index or the rows of a rewritten table.
 
-The keys are new: no statement can name them before the DDL commits. Fewer than `BATCH` of them go into the DDL's own
-transaction. More are committed in batches of their own, behind a marker that says "remove these" and that only the
-DDL's commit takes away, so a rollback or a crash leaves nothing for good. Nobody else can name the keys, so they need
-no lock, and no look at what is there: two rows with one key in different batches leave fewer keys than were written.
+Fewer than `BATCH` keys are written in the DDL's own transaction. Larger amounts are committed in separate batches,
+after a cleanup marker that schedules them for deletion. Only the DDL's commit removes the marker, so a rollback or
+crash leaves no permanent garbage.
 
-A transaction that keeps its snapshot would not see such batches. So it takes all keys of a table that it has made,
-and those of any rewrite once it has that snapshot. It streams them, like any large write.
+No other statement can access the keys before the DDL commits, so they are written without locks or reads. Duplicates
+across batches are detected by counting: two rows with the same key leave fewer keys than were written.
+
+A transaction with a fixed snapshot would not see separately committed batches. Such a transaction therefore writes all
+keys itself for a table that it created, and for any rewrite once its snapshot has been taken. It streams them like any
+other large write.
 """
 
 from __future__ import annotations
@@ -27,16 +30,16 @@ from shardforge.txn.bulk.ingest import ingest
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
-INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
+INTERRUPTIBLE = False  # it assumes that the shard map changes only while it awaits
 
 BATCH: Final = limits.declare(__name__, "BATCH", 2000, small=3)
 
 
 class BulkWriter:
-    """Writes (key, value) pairs that are new, under one marker."""
+    """Writes new key-value pairs in batches, all covered by one cleanup marker."""
 
     def __init__(self, ddl: Ddl, marker: codec.Dropped, batch: int = BATCH, *, inside: bool = False) -> None:
-        """`inside`: every batch goes into the DDL's own transaction (`Ddl.writes_inside`)."""
+        """With `inside`, every batch is written in the DDL's own transaction (see `Ddl.writes_inside`)."""
         self._ddl = ddl
         self._marker = marker
         self._batch = batch
@@ -47,9 +50,9 @@ class BulkWriter:
         self.inside = inside
 
     def add(self, key: bytes, value: bytes, *, unique: bool) -> bool:
-        """Take one pair, of a unique index or not; true when it is time to `flush`.
+        """Buffer one pair. Returns True if the caller should `flush`.
 
-        Raises: DuplicateKeyError for a second pair with the key in this batch.
+        Raises: DuplicateKeyError if the current batch already contains the key.
         """
         pending = self._pending
         if key in pending:
@@ -61,19 +64,19 @@ class BulkWriter:
         return len(pending) >= self._batch
 
     async def begin(self) -> None:
-        """Place the marker: what is written from now on goes with it."""
+        """Commit the cleanup marker, which covers everything written afterwards."""
         if not self._marker_key:
             self._marker_key = await self._place_marker()
 
     async def ingest(self, work: Work, spans: Sequence[Bounds]) -> None:
-        """Store a worker's sorted run under the marker."""
+        """Ingest a worker's sorted run, covered by the cleanup marker."""
         await self.begin()
         await ingest(self._ddl.store.coordinator, work.blocking, spans, work.write)
 
     async def verify(self) -> None:
-        """Write what is left of many pairs, and count.
+        """Flush the last batch of a large write and check for duplicates by counting keys.
 
-        Raises: DuplicateKeyError for two pairs with one key in different batches.
+        Raises: DuplicateKeyError if two batches contained the same key.
         """
         if self._marker_key or self.inside:
             await self.flush()
@@ -81,16 +84,16 @@ class BulkWriter:
             raise DuplicateKeyError
 
     async def change(self, writes: Mapping[bytes, bytes | None]) -> None:
-        """Commit changes of what was flushed, all at once (None removes). The caller has looked for duplicates."""
-        assert self._marker_key, "what was written alone is under the marker"
+        """Atomically commit changes to flushed keys. None deletes a key. The caller has checked for duplicates."""
+        assert self._marker_key, "separately committed writes need a cleanup marker"
 
         async def write(transaction: Transaction) -> None:
-            await put_locked(transaction, writes)  # locked, so that what they replace is collected
+            await put_locked(transaction, writes)  # locking ensures that overwritten versions are collected
 
         await transact(self._ddl.store.coordinator, write)
 
     async def finish(self) -> None:
-        """Write the remaining changes. They take effect when the DDL commits, which removes the marker."""
+        """Write the remaining pairs. All keys take effect when the DDL commits, which deletes the marker."""
         if not self._marker_key:
             await self._write_inside()
             return
@@ -100,14 +103,14 @@ class BulkWriter:
         indexes = [index.id for index in table.indexes if index.number in numbers]
         self._ddl.store.note_unseen(indexes if numbers else [table.storage_id])
         transaction = self._ddl.transaction
-        await transaction.claim(self._marker_key)  # newer than the transaction's snapshot
+        await transaction.claim(self._marker_key)  # the marker is newer than the transaction's snapshot
         transaction.delete(self._marker_key)
-        if transaction.kept_snapshot == 0:  # it keeps this statement's last snapshot, which must show the batches
+        if transaction.kept_snapshot == 0:  # this statement fixes the snapshot, which must include the batches
             transaction.begin_statement()
             await transaction.read_timestamp()
 
     async def flush(self) -> None:
-        """Write what has been added."""
+        """Write the buffered pairs."""
         if self.inside:
             await self._write_inside()
             await self._ddl.transaction.stream()
@@ -128,7 +131,10 @@ class BulkWriter:
         return key
 
     async def _write_inside(self) -> None:
-        """Write into the DDL's transaction. Without their locks, its later statements would find unique keys vacant."""
+        """Write in the DDL's transaction.
+
+        Unique keys are locked, or its later statements would consider them unused.
+        """
         transaction = self._ddl.transaction
         if await transaction.lock_new(self._pending_unique) is not None:
             raise DuplicateKeyError
@@ -141,7 +147,7 @@ class BulkWriter:
         self._pending_unique.clear()
 
     async def _unique_keys(self) -> int:
-        """How many keys the unique indexes under the marker have."""
+        """Count the keys in the unique indexes that the marker covers."""
         table, numbers = self._marker.table, self._marker.indexes
         transaction = self._ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
         total = 0

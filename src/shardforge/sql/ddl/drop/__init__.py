@@ -1,8 +1,8 @@
-"""This package carries out DROP, and follows the dependencies between objects.
+"""Implements DROP and the tracking of dependencies between objects.
 
-`statements` is the entry point. `dependencies` finds the objects that depend on the dropped ones, with the help of
-`reverse_index`, and `plan` holds what is to be removed and the messages about it. `if_exists` handles names that cannot
-exist.
+`statements` is the entry point. `dependencies` finds the objects that depend on the dropped ones, using
+`reverse_index`. `plan` holds the objects to remove and reports them to the client. `if_exists` handles names that
+cannot exist.
 
-Invariant: a dependent object is dropped with the object that it needs, or the statement fails.
+Invariant: a dependent object is dropped together with the object that it depends on, or the statement fails.
 """

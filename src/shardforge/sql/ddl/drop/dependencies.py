@@ -1,8 +1,10 @@
-"""The dependents of an object, and their fate: the plan of a DROP.
+"""Expands a DROP's plan with all objects that depend on the ones being dropped.
 
-A plan starts from the objects named; `expand` follows dependencies to everything else that would break. What goes
-silently with its owner (indexes, owned sequences, constraints over a dropped column) is not reported; the rest is the
-DETAIL of 2BP01 under RESTRICT and the notice under CASCADE.
+A plan starts with the objects that the statement names, and `expand` follows dependencies to everything else that would
+break. Objects that are dropped automatically with their owner (indexes, owned sequences, constraints on a dropped
+column) are not reported. All others are listed in the DETAIL of error 2BP01 under RESTRICT, or in a notice under
+CASCADE. Throughout, `because` describes the object that is depended on, for those messages.
+
 Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletions, reportDependentObjects).
 """
 
@@ -56,7 +58,7 @@ from shardforge.sql.types.textsearch_names import UNACCENT
 
 
 class Dependents:
-    """Grows a plan by everything that depends on what is in it."""
+    """Adds to a plan everything that depends on the objects already in it."""
 
     def __init__(self, ddl: Ddl, plan: DropPlan) -> None:
         self._ddl = ddl
@@ -64,10 +66,10 @@ class Dependents:
         self._mentions = Mentions(ddl.catalog)
         self._plan = plan
         self._followed: set[int] = set()
-        """Objects of text search, and routines, whose dependents are in the plan."""
+        """Oids of the named objects and routines whose dependents have already been added."""
 
     def of_name(self, oid: int, because: str, column: int = 0) -> None:
-        """Add the definitions that name an object, or one of its columns."""
+        """Add the definitions that reference an object, or only those that reference its `column`."""
         plan, mentions = self._plan, self._mentions
 
         def names(columns: tuple[tuple[int, int], ...]) -> bool:
@@ -90,9 +92,9 @@ class Dependents:
             self._classes(oid, because)
 
     def _classes(self, oid: int, because: str) -> None:
-        """Add the operator classes and the members of families that name an object."""
+        """Add the operator classes and operator family members that reference an object."""
         for found in self._mentions.classes(oid):
-            if found.family == oid:  # it goes silently
+            if found.family == oid:  # dropped with its family, without a report
                 self._plan.objects[found.id] = found
             self._object(found, because)
             self._of_object(found)
@@ -103,7 +105,7 @@ class Dependents:
                 self._of_object(needing)
 
     def _expressions(self, oid: int, because: str) -> None:
-        """Add the routines, domains, statistics, row filters and parts of tables whose definitions name an object."""
+        """Add the routines, domains, statistics, row filters and table parts whose definitions reference an object."""
         self._routines_of({oid}, because)
         for domain in self._mentions.domains(oid):
             self._of_domain(domain, oid, because)
@@ -124,7 +126,7 @@ class Dependents:
                 self._plan.reports.append((what, because))
 
     def _of_domain(self, domain: Domain, oid: int, because: str) -> None:
-        """Add a domain that uses an object. If only its constraints do, it stays, and so do the columns of it."""
+        """Add a domain that uses an object. If only its constraints do, add just those; columns are unaffected."""
         if domain.id in self._plan.types:
             return
         if oid in types_of_domain(replace(domain, checks=())) | oids_named(domain.default or ""):
@@ -139,7 +141,7 @@ class Dependents:
     def _add_part(
         self, parts: dict[int, Any], relation: Table | View, part: Rule | Policy | Trigger, because: str
     ) -> None:
-        """Add a rule, a policy or a trigger, unless its relation goes too."""
+        """Add a rule, policy or trigger, unless its whole relation is being dropped."""
         if relation.id not in self._plan.relations and part.oid not in parts:
             parts[part.oid] = (relation, part)
             what = f"{type(part).__name__.lower()} {part.name} on {describe(self._ddl, relation)}"
@@ -163,7 +165,7 @@ class Dependents:
         for routine in list(self._plan.routines.values()):
             self._of_routine(routine)
         followed = 0
-        while followed < len(self._plan.columns):  # a column may take a routine along, and that a generated column
+        while followed < len(self._plan.columns):  # dropping a column may drop a routine, then a generated column
             for table, column in list(self._plan.columns.values())[followed:]:
                 self.of_column(table, column)
                 followed += 1
@@ -245,7 +247,7 @@ class Dependents:
             self._users_of_type([relation.type_oid], users, f"type {visible_name(self._ddl, relation)}")
 
     def _descendants(self, table: Table) -> None:
-        """Add what inherits from a table, near before far, each by the last of its parents that goes."""
+        """Add a table's descendants, nearest first. Each is reported as depending on its last dropped parent."""
         found = [child for child, _ in descendants(self._catalog, table) if child.id not in self._plan.relations]
         for child in found:
             assert child.inheritance is not None, "it has a parent"
@@ -256,7 +258,7 @@ class Dependents:
             self._of_relation(child)
 
     def _wholes(self, table: Table) -> Iterator[Table]:
-        """The table, and those that stay of which it is a partition: keys to them are also keys to it."""
+        """Yield the table and its surviving partitioned ancestors, since foreign keys to those also reference it."""
         found: Table | None = table
         while found is not None:
             yield found
@@ -264,7 +266,7 @@ class Dependents:
             found = None if above is None or above.id in self._plan.relations else above
 
     def _views_on(self, oid: int, because: str, *, before: int) -> None:
-        """Add the views on an object, those made before another object has its oid."""
+        """Add the views on an object that were created before the object whose oid is `before`."""
         for relation, _ in self._mentions.queries(oid):
             if relation.id < before:
                 self._add(relation, because)
@@ -275,7 +277,7 @@ class Dependents:
             self._plan.reports.append((describe(self._ddl, found), because))
 
     def _of_object(self, found: NamedObject) -> None:
-        """Follow the dependents of a collation, an operator class or another named object."""
+        """Add the dependents of a collation, an operator class or another named object."""
         if found.id in self._followed:
             return
         self._followed.add(found.id)
@@ -290,7 +292,7 @@ class Dependents:
         self.of_name(found.id, because)
 
     def _collated(self, collation: int, table: Table, because: str) -> None:
-        """Add the columns of a table, and the indexes, that have a collation."""
+        """Add the columns and indexes of a table that use a collation."""
         for column in table.columns:
             if own_oid(column.collation) == collation and not column.dropped:
                 self._column(table, column, because)
@@ -301,28 +303,28 @@ class Dependents:
                 self._index(table, index, because)
 
     def _configurations_with(self, dictionary: int, because: str) -> None:
-        """Add the configurations whose words go to a dictionary, and what uses them."""
+        """Add the text search configurations that use a dictionary, and their dependents."""
         for found in self._catalog.objects.of_kind(SearchConfiguration):
             if dictionary in dictionaries_of(found):
                 self._object(found, because)
                 self._of_object(found)
 
     def _of_template(self, template: str) -> None:
-        """Add the dictionaries that are made by a template, and what uses them."""
+        """Add the text search dictionaries based on a template, and their dependents."""
         for found in self._catalog.objects.of_kind(SearchDictionary):
             if found.template == template:
                 self._object(found, f"text search template {template}")
                 self._of_object(found)
 
     def _of_extension(self, extension: Extension) -> None:
-        """Follow the dependents of an extension, and of its objects with fixed oids."""
+        """Add the dependents of an extension and of its built-in objects, which have fixed oids."""
         for other in self._catalog.extensions:
             if extension.name in other.required and other.id not in self._plan.extensions:
                 self._plan.extensions[other.id] = other
                 self._plan.reports.append((f"extension {other.name}", f"extension {extension.name}"))
         if extension.from_files:
             return
-        for function in filter(None, [trigger_function(extension.name)]):  # it has the extension's name
+        for function in filter(None, [trigger_function(extension.name)]):  # named after the extension
             self._of_routine(function)
         if extension.name == pgdata.extension_of(UNACCENT):
             self._of_template("unaccent")
@@ -355,7 +357,7 @@ class Dependents:
             self.of_name(index.id, f"index {index.name}")
 
     def _of_classes(self, extension: Extension) -> None:
-        """Indexes with an operator class of an extension."""
+        """Add the indexes that use one of an extension's operator classes."""
         for table in [one for one in self._mentions.extension_users(extension.name) if isinstance(one, Table)]:
             gone = {column_id for table_id, column_id in self._plan.columns if table_id == table.id}
             for index in () if table.id in self._plan.relations else table.indexes[1:]:
@@ -366,7 +368,7 @@ class Dependents:
                         self._index(table, index, what)
 
     def _of_extensions(self, oid: int) -> str:
-        """A type or function of an extension as messages name it."""
+        """Describe an extension's type, function or named object for a message."""
         found = object_by_id(self._catalog, oid)
         if found is not None:
             return describe(self._ddl, found)
@@ -422,7 +424,7 @@ class Dependents:
         self._users_of_type(own, users, because)
 
     def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
-        """Add what uses a type. `own`: its oid, then that of its multirange type. `users`: the relations that do."""
+        """Add the dependents of a type. `own` is its oid and that of its multirange; `users` are relations using it."""
         used = own[0]
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
@@ -460,7 +462,7 @@ class Dependents:
                     self._column(table, other, f"column {column.name} of {place}")
 
     def _naming_type(self, used: int, table: Table, because: str) -> None:
-        """Whatever of the table names the type or function and does not go with a column."""
+        """Add the parts of a table that reference the object `used`, except those dropped along with a column."""
 
         def named(text: str | None) -> bool:
             return text is not None and used in oids_named(text)
@@ -496,7 +498,7 @@ class Dependents:
                 self._index(table, index, because)
 
     def _column(self, table: Table, column: Column, because: str) -> None:
-        if is_in_key(self._ddl, table, column):  # the table cannot be without it
+        if is_in_key(self._ddl, table, column):  # the table cannot exist without its key
             self._add(table, because)
         elif (table.id, column.id) not in self._plan.columns and table.id not in self._plan.relations:
             self._plan.columns[table.id, column.id] = (table, column)
@@ -549,7 +551,7 @@ class Dependents:
         self._owned_sequences(table, column.id)
 
     def of_unique(self, table: Table, columns: tuple[int, ...], because: str) -> None:
-        """Add the foreign keys that need a unique index over these columns."""
+        """Add the foreign keys that rely on a unique index over these columns."""
         wanted = sorted(columns)
         for other in self._mentions.tables((table.id,)):
             for key in other.foreign_keys:
@@ -558,5 +560,5 @@ class Dependents:
 
 
 def names_column(trigger: Trigger, column: Column) -> bool:
-    """Whether a trigger names a column in UPDATE OF or in WHEN; `old.*` is whatever the row has."""
+    """Whether a trigger references a column in UPDATE OF or WHEN. A whole-row `old.*` does not count."""
     return column.id in trigger.columns or (trigger.condition is not None and refers_to(trigger.condition, column))

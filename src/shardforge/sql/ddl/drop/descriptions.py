@@ -1,4 +1,4 @@
-"""Objects as the messages of DROP name them."""
+"""Formats object descriptions for the messages of DROP."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ WORD = {Table: "table", View: "view", Sequence: "sequence"}
 
 
 def visible_name(ddl: Ddl, relation: StoredRelation) -> str:
-    """The relation's name, with its schema when its bare name would not find it."""
+    """The relation's name, schema-qualified if the search path would not find it."""
     if ddl.catalog.is_visible(relation, ddl.search_path):
         return relation.name
     schema, name = ddl.catalog.qualified_name(relation)
@@ -35,7 +35,7 @@ def visible_name(ddl: Ddl, relation: StoredRelation) -> str:
 
 
 def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObject) -> str:
-    """The object as messages name it: `table t`."""
+    """Describe an object for a message, for example `table t`."""
     if isinstance(relation, NamedObject):
         return described(ddl.catalog, relation, ddl.search_path)
     if isinstance(relation, Routine):
@@ -52,7 +52,7 @@ def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObje
 
 
 def describe_operator(catalog: CatalogSnapshot, operator: Operator, search_path: Collection[str]) -> str:
-    """The operator as messages name it: `operator ===(integer,integer)`."""
+    """Describe an operator for a message, for example `operator ===(integer,integer)`."""
     sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
     schema = catalog.schema_by_id(operator.schema_id)
     place = "" if schema is None or schema.name in search_path else f"{schema.name}."

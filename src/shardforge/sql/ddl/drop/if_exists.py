@@ -1,4 +1,4 @@
-"""DROP of what cannot be there: of kinds of objects that there are none of, and of names whose schema is missing.
+"""Handles DROP of objects that cannot exist, because their kind is unsupported or their schema is missing.
 
 Source: PostgreSQL 15, src/backend/commands/dropcmds.c (does_not_exist_skipping).
 """
@@ -26,11 +26,11 @@ _ABSENT: Final = {
     "OBJECT_TSTEMPLATE": "text search template",
 }
 _PRESENT: Final = frozenset({"btree", "hash", "gin", "gist", "spgist", "brin", "heap", "sql", "plpgsql", "python", "c"})
-"""Access methods and languages that there are, and that stay."""
+"""Built-in access methods and languages, which cannot be dropped."""
 
 
 def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
-    """DROP of such a kind: a notice with IF EXISTS. Raises: 42704, 0A000, 2BP01."""
+    """Handle DROP of a kind that users cannot create. IF EXISTS yields a notice. Raises: 42704, 0A000, 2BP01."""
     word = _ABSENT.get(kind)
     if word is None:
         raise unsupported(f"DROP {sql_words(kind)}")
@@ -48,7 +48,7 @@ def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
 
 @contextmanager
 def skipping(ddl: Ddl, node: Node) -> Iterator[None]:
-    """With IF EXISTS, what a name is made of may be missing too: a schema, or the type of an argument."""
+    """With IF EXISTS, turn the error for a missing object, schema or argument type into a notice."""
     try:
         yield
     except QueryError as error:

@@ -1,4 +1,4 @@
-"""The objects that a DROP removes, and its messages about them.
+"""Defines `DropPlan`, the set of objects that a DROP removes, and reports the dependent ones to the client.
 
 Source: PostgreSQL 15, src/backend/catalog/dependency.c (reportDependentObjects).
 """
@@ -33,7 +33,10 @@ from shardforge.sql.ddl.context import Ddl
 
 @dataclass(slots=True)
 class DropPlan:
-    """The objects that a DROP removes; `reports` are (object, its dependency) for those not named and not silent."""
+    """The objects that a DROP removes.
+
+    `reports` has an (object, what it depends on) pair for each dependent that the client must be notified of.
+    """
 
     relations: dict[int, StoredRelation] = field(default_factory=dict)
     schemas: dict[int, Schema] = field(default_factory=dict)
@@ -44,7 +47,7 @@ class DropPlan:
     triggers: dict[int, tuple[Table | View, Trigger]] = field(default_factory=dict)
     foreign_keys: dict[int, tuple[Table, ForeignKey]] = field(default_factory=dict)
     checks: dict[int, Table] = field(default_factory=dict)
-    """By the constraint's oid."""
+    """The tables that lose a CHECK constraint, by the constraint's oid."""
     domain_checks: dict[int, Domain] = field(default_factory=dict)
     defaults: dict[tuple[int, int], tuple[Table | View, Column]] = field(default_factory=dict)
     columns: dict[tuple[int, int], tuple[Table, Column]] = field(default_factory=dict)
@@ -52,23 +55,23 @@ class DropPlan:
     policies: dict[int, tuple[Table, Policy]] = field(default_factory=dict)
     rules: dict[int, tuple[Table | View, Rule]] = field(default_factory=dict)
     indexes: dict[int, tuple[Table, Index]] = field(default_factory=dict)
-    """The dropped indexes of tables that stay."""
+    """Indexes dropped from surviving tables."""
     members: dict[int, OperatorFamily] = field(default_factory=dict)
     """The families that lose an operator or a support function, by the member's oid."""
     row_filters: dict[int, tuple[Publication, int]] = field(default_factory=dict)
-    """The publications that lose a table with its row filter, and that table's oid; by the oid of its entry."""
+    """(publication, table oid) for each table unpublished because of its row filter, by the entry's oid."""
     hashed: dict[int, tuple[str, str]] = field(default_factory=dict)
-    """The tables whose rows a dropped function places: the descriptions of both, by the table's oid."""
+    """Descriptions of (table, function) for each table hash-partitioned by a dropped function, by table oid."""
     parts: dict[tuple[int, int], str] = field(default_factory=dict)
-    """Operators, constraints and attributes that the caller removes itself: their descriptions, by oid and column."""
+    """Descriptions of the operators, constraints and attributes that the caller removes itself, by (oid, column)."""
 
     def descriptors(self) -> Iterator[Descriptor]:
-        """The objects that go as a whole."""
+        """Yield the objects that are dropped entirely."""
         for some in (self.relations, self.schemas, self.routines, self.types, self.extensions, self.objects):
             yield from some.values()
 
     def add_partitions(self, catalog: CatalogSnapshot) -> None:
-        """Add those of its tables, at every level: they may refer to others of its tables."""
+        """Add the partitions of the plan's tables recursively, since they may reference other tables in the plan."""
         waiting = list(self.relations.values())
         while waiting:
             relation = waiting.pop()
@@ -80,11 +83,11 @@ class DropPlan:
 
 
 def settle(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
-    """Raise 2BP01 for a plan with reports under RESTRICT; tell the client about them under CASCADE."""
+    """Report the plan's dependents: as error 2BP01 under RESTRICT, or as a notice under CASCADE."""
     for oid, (table, function) in plan.hashed.items():
-        if oid not in plan.relations:  # PostgreSQL keeps such a table, so nobody expects CASCADE to take its rows
+        if oid not in plan.relations:  # PostgreSQL keeps such a table, so CASCADE must not delete its rows
             message = f"cannot drop {function} because {table} requires it"
-            raise QueryError(message, "2BP01", hint="The function places the table's rows. Drop the table first.")
+            raise QueryError(message, "2BP01", hint="The function assigns rows to partitions. Drop the table first.")
     if not plan.reports:
         return
     if not cascade:

@@ -1,7 +1,7 @@
-"""Which objects of a catalog name an oid, so that DDL reads only the objects that it concerns.
+"""Reverse indexes from an oid to the catalog objects that reference it, so that DDL reads only affected objects.
 
-Each index is made when a process first asks it, and then follows the changes of the catalog (`catalog.referrers`).
-Lists are in the order in which the objects were made, which is the order of PostgreSQL's messages.
+Each index is built on first use in a process and then maintained as the catalog changes (`catalog.referrers`). Results
+are in creation order, which is the order that PostgreSQL's messages use.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from shardforge.sql.catalog.usertypes import base_of
 
 
 class Mentions:
-    """For each kind of object, those that name an oid."""
+    """Looks up the objects of each kind that reference an oid."""
 
     def __init__(self, catalog: CatalogSnapshot) -> None:
         self._catalog = catalog
@@ -51,15 +51,15 @@ class Mentions:
         return [one for one in self._catalog.referring(keys, named) if not isinstance(one, Sequence)]
 
     def relations(self, *oids: int) -> list[Table | View]:
-        """The tables and views with one of these types, routines, collations or objects of text search."""
+        """The tables and views that use any of these types, routines, collations or text search objects."""
         return self._relations(oids, _in_relation)
 
     def users(self, oids: Iterable[int]) -> list[Table | View]:
-        """The tables and views that name one of the oids, in any of the ways of `_of_tables`."""
+        """The tables and views that reference any of the oids in a way that `_of_tables` covers."""
         return self._relations(oids, _of_tables)
 
     def tables(self, oids: Iterable[int]) -> list[Table]:
-        """The tables among the `users`."""
+        """Like `users`, but only the tables."""
         return [one for one in self.users(oids) if isinstance(one, Table)]
 
     def row_users(self, type_oid: int) -> list[Table | View]:
@@ -67,7 +67,7 @@ class Mentions:
         return [one for one in self.users((type_oid,)) if type_oid in row_types_of(one)]
 
     def defaults(self, sequence_id: int) -> list[tuple[Table | View, Column]]:
-        """The columns whose defaults name a sequence."""
+        """The columns whose defaults reference a sequence."""
         return [
             (user, column)
             for user in self.users((sequence_id,))
@@ -76,27 +76,27 @@ class Mentions:
         ]
 
     def holders(self, oids: Iterable[int]) -> list[Table | View]:
-        """The relations whose query, policies or rules name one of the oids."""
+        """The relations whose query, policies or rules reference any of the oids."""
         return self._relations(oids, _in_queries)
 
     def queries(self, *oids: int) -> list[tuple[View | Table, View]]:
-        """The views and materialized views whose queries name one of the oids, with those queries."""
+        """The views and materialized views that reference any of the oids, each with its query."""
         found = ((one, one.query if isinstance(one, Table) else one) for one in self.holders(oids))
         return [(one, query) for one, query in found if query is not None and _names(query, oids)]
 
     def policies(self, *oids: int) -> list[tuple[Table, Policy, View]]:
-        """The queries of policies that name one of the oids."""
+        """The policy queries that reference any of the oids."""
         tables = (one for one in self.holders(oids) if isinstance(one, Table))
         found = ((table, policy, getattr(policy, place)) for table in tables for policy, place in queries_of(table))
         return [item for item in found if _names(item[2], oids)]
 
     def rules(self, *oids: int) -> list[tuple[Table | View, Rule]]:
-        """The rules that name one of the oids."""
+        """The rules that reference any of the oids."""
         found = ((one, rule) for one in self.holders(oids) for rule in one.rules if _names(rule, oids))
         return sorted(found, key=lambda item: item[1].oid)
 
     def bound_rows(self, oid: int) -> list[BoundRow]:
-        """The columns that definitions know of a composite type."""
+        """The column lists that stored definitions have recorded for a composite type."""
         every = [body.bindings for body in self.bodies(oid)]
         for holder in self.holders((oid,)):
             every += [query.bindings for query in _queries_in(holder)]
@@ -104,11 +104,13 @@ class Mentions:
         return [row for bindings in every if bindings is not None for row in bindings.rows if row.oid == oid]
 
     def signatures(self, *types: int) -> list[Routine]:
-        """The routines that take or return one of the types, or whose defaults name one of the oids."""
+        """The routines that take or return any of the types, or whose parameter defaults reference one of
+        these oids.
+        """
         return self._catalog.routines_referring(types, _in_signature)
 
     def bodies(self, *oids: int) -> list[Routine]:
-        """The routines whose bodies cannot be without one of the oids."""
+        """The routines whose bodies depend on any of the oids."""
         return self._catalog.routines_referring(oids, _in_body)
 
     def aggregates(self, function: int) -> list[Routine]:
@@ -116,7 +118,7 @@ class Mentions:
         return self._catalog.routines_referring((function,), _in_aggregate)
 
     def domains(self, *oids: int) -> list[Domain]:
-        """The domains that are made of one of the oids, or name it."""
+        """The domains that are based on, or otherwise reference, any of the oids."""
         return self._domains(oids)
 
     def _domains(self, keys: Iterable[object]) -> list[Domain]:
@@ -127,17 +129,17 @@ class Mentions:
         return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
 
     def classes(self, oid: int) -> list[OperatorClass]:
-        """The operator classes of a family or for a type. A database has few, so they need no index."""
+        """The operator classes in a family or for a type. A database has few, so a scan is sufficient."""
         every = self._catalog.objects.of_kind(OperatorClass)
         return [one for one in every if oid == one.family or oid in type_below(one.type_oid)]
 
     def members(self, *oids: int) -> list[tuple[OperatorFamily, FamilyMember]]:
-        """The members of operator families that name one of the oids."""
+        """The operator family members that reference any of the oids."""
         families = self._catalog.objects.of_kind(OperatorFamily)
         return [(family, one) for family in families for one in family.members if not _in_member(one).isdisjoint(oids)]
 
     def row_filters(self, oid: int) -> list[tuple[Publication, PublishedTable]]:
-        """The published tables whose WHERE names an object."""
+        """The published tables whose row filter references an object."""
         return self._row_filters.get(oid, [])
 
     @cached_property
@@ -150,7 +152,7 @@ class Mentions:
         return found
 
     def statistics(self, oid: int) -> list[ExtendedStatistics]:
-        """The statistics objects whose expressions name an object."""
+        """The statistics objects whose expressions reference an object."""
         return self._statistics.get(oid, [])
 
     @cached_property
@@ -167,10 +169,9 @@ class Mentions:
 
 
 def _of_tables(relation: StoredRelation) -> set[int]:
-    """The references that DROP TABLE and changes of columns need.
+    """The references that matter to DROP TABLE and to column changes.
 
-    They are row types, the types of fields and of index keys, the relations in defaults,
-    and the targets of foreign keys.
+    These are row types, the types of fields and index keys, the relations in defaults, and foreign key targets.
     """
     if isinstance(relation, Sequence):
         return set()
@@ -184,7 +185,7 @@ def _of_tables(relation: StoredRelation) -> set[int]:
 
 
 def field_types(row: RowType) -> set[int]:
-    """The types of users that the fields of a row type have."""
+    """The user-defined types among the fields of a row type."""
     oids = (oid for column in row.columns if not column.dropped for oid in (column.type_oid, column.domain))
     return {base_of(oid) for oid in oids if oid >= ROW_OIDS.start}
 
@@ -201,12 +202,12 @@ def _in_relation(relation: StoredRelation) -> set[int]:
 
 
 def used_by(trigger: Trigger) -> set[int]:
-    """The function of a trigger, and all that its WHEN names."""
+    """The oids of a trigger's function and of all objects that its WHEN clause references."""
     return {trigger.routine, *oids_named(trigger.condition or "")}
 
 
 def _in_key(part: PartitionColumn) -> set[int]:
-    """The objects that a part of a partition key names."""
+    """The objects that one column of a partition key references."""
     return {part.own_class, part.hash_function, *oids_named(part.expression or "")} - {0}
 
 

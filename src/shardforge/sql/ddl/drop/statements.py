@@ -1,4 +1,4 @@
-"""DROP TABLE, VIEW, INDEX, SEQUENCE, TYPE, DOMAIN, EXTENSION and SCHEMA.
+"""Executes DROP statements: resolves the names, locks the objects and their dependents, and removes them.
 
 Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelations).
 """
@@ -83,7 +83,7 @@ _TAGS: Final = {
 
 async def _drop_operators(ddl: Ddl, node: Node) -> str:
     for routine, operator in dropped_operators(ddl, node):
-        await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)  # a new definition with the operator locks its function
+        await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that uses the operator locks its function
         what, cascade = (
             describe_operator(ddl.catalog, operator, ddl.search_path),
             node.get("behavior") == "DROP_CASCADE",
@@ -103,7 +103,7 @@ _OF_TABLES: Final[dict[str, tuple[Drop, str]]] = {
 
 
 async def drop(ddl: Ddl, node: Node) -> str:
-    """DROP of the kinds of objects that there are; of others: absent, so 42704 or a notice."""
+    """Execute DROP. Objects of unsupported kinds cannot exist, so they yield 42704 or a notice."""
     kind = node["removeType"]
     if kind in _OF_TABLES:
         function, tag = _OF_TABLES[kind]
@@ -149,14 +149,14 @@ async def drop(ddl: Ddl, node: Node) -> str:
 
 
 def _relations(ddl: Ddl, node: Node) -> list[Relation]:
-    """The relations that a DROP names, and that are there."""
+    """Resolve the relations that a DROP names, omitting those that IF EXISTS skips."""
     names = [strings(item["List"]["items"]) for item in node["objects"]]
     found = [_find(ddl, name, node["removeType"], missing_ok=bool(node.get("missing_ok"))) for name in names]
     return [relation for relation in found if relation is not None]
 
 
 def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
-    """The indexes that DROP INDEX names. Raises: 42704, 42809, and 42501 before any table is locked."""
+    """Resolve the indexes that DROP INDEX names, without locking any table. Raises: 42704, 42809, 42501."""
     found = [index for index in _relations(ddl, node) if isinstance(index, IndexRelation)]
     access = ddl.ctx.access
     for index in found:
@@ -166,7 +166,7 @@ def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
 
 
 async def drop_users_of_index(ddl: Ddl, index: IndexRelation, *, cascade: bool) -> None:
-    """Drop the definitions in which a regclass constant names an index. Raises: 2BP01."""
+    """Drop the definitions that reference an index through a regclass constant. Raises: 2BP01."""
     what = f"index {index.name}"
     await drop_users(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
 
@@ -204,7 +204,7 @@ def _wrong_kind(found: Relation, wanted: str) -> QueryError:
 
 def _required(ddl: Ddl, sequence: Sequence) -> QueryError:
     assert sequence.owned_by is not None, "an identity sequence has a column"
-    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence goes with its table
+    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence is dropped with its table
     column = next(c for c in table.columns if c.id == sequence.owned_by[1])
     place = f"column {column.name} of {describe(ddl, table)}"
     return QueryError(
@@ -284,16 +284,16 @@ async def _drop_named(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing
 
 
 async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
-    """Lock, expand, report and remove. Raises: 2BP01 under RESTRICT when something else depends on it."""
+    """Execute a plan: lock, add dependents, report and remove. Raises: 2BP01 for dependents under RESTRICT."""
     if ddl.ctx.access is not None:
         for found in plan.descriptors():
             ownership.check_dropped(ddl.ctx.access, found)
-    with ddl.permitted():  # what depends on them goes, whoever's it is
+    with ddl.permitted():  # dependents are dropped regardless of their owner
         await _carry_out(ddl, plan, what, cascade=cascade)
 
 
 async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
-    """Drop what depends on the `parts` of a plan. The caller has checked its rights on these. Raises: 2BP01."""
+    """Drop the dependents of `plan.parts`. The caller has checked privileges on the parts. Raises: 2BP01."""
     users = DropPlan(parts=plan.parts)
     Dependents(ddl, users).expand()
     if plan.reports or users.reports or users.members:
@@ -307,7 +307,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     for routine in list(plan.routines.values()):
         plan.routines[routine.id] = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)
     for relation in list(plan.relations.values()):
-        for whole in _partitioned_above(ddl, [relation]):  # whoever holds this one may want the partition next
+        for whole in _partitioned_above(ddl, [relation]):  # parent first: its holder may lock the partition next
             await ddl.lock_exclusively(whole)
         plan.relations[relation.id] = await ddl.lock_exclusively(relation)
     for named in list(plan.types.values()):
@@ -329,21 +329,21 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     for other in [*plan.relations.values(), *affected.values()]:
         await ddl.lock_exclusively(other)
     for parent in [table for relation in plan.relations.values() for table in _parents(ddl, relation)]:
-        await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # who reads its children has locked these
+        await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # readers of the children lock them directly
     for gone in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values(), *plan.members.values()):
         await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
-    if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
+    if ddl.may_repeat and ddl.catalog is not expanded:  # the locks' previous holders may have added dependents
         raise OutdatedError
     owners = [relation for relation in plan.relations.values() if isinstance(relation, Table)]
     forgotten = [key for owner in owners for key in owner.foreign_keys]
     forgotten += [key for _, key in plan.foreign_keys.values()]
     for target in filter(None, map(ddl.catalog.table_by_id, (key.target for key in forgotten))):
-        await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # no DDL may change it beside
+        await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # exclude concurrent DDL
     for table, column in plan.columns.values():
         left = ddl.catalog.table_by_id(table.id)
         if (
             left is not None and column.type_oid in ROW_OIDS
-        ):  # their texts cannot be read once the type's table has gone
+        ):  # do this first: the expressions cannot be bound once the row type's table is dropped
             await remove_uses(ddl, left, column)
     check_no_slots(plan.objects.values())
     await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
@@ -365,13 +365,13 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
 
 
 def _partitioned_above(ddl: Ddl, relations: Iterable[StoredRelation]) -> list[Table]:
-    """The tables of which some of the relations are partitions."""
+    """The direct parents of those relations that are partitions."""
     bounds = [relation.bound for relation in relations if isinstance(relation, Table) and relation.bound]
     return [table for bound in bounds if (table := ddl.catalog.table_by_id(bound.parent)) is not None]
 
 
 async def remove(ddl: Ddl, plan: DropPlan) -> None:
-    """Write the plan: what it removes, and the tables that lose a constraint or a default."""
+    """Apply the plan: remove its objects and update the surviving objects that lose a constraint or default."""
     check_droppable(ddl, plan.descriptors(), plan.extensions)
     changes: list[Change] = [ddl.change(r, gone=True) for r in plan.relations.values()]
     changes += [ddl.change(schema, gone=True) for schema in plan.schemas.values()]
@@ -397,15 +397,15 @@ async def remove(ddl: Ddl, plan: DropPlan) -> None:
 
 
 def _survivors(ddl: Ddl, plan: DropPlan) -> list[Table | View]:
-    """The relations that stay but change: constraints and defaults gone, targets with fewer references."""
+    """The surviving relations that change, because they lose a constraint, a default or an incoming reference."""
     changed: dict[int, Any] = {}
 
     def left(oid: int) -> Any:
-        """A table or view as the plan leaves it; None for one that goes."""
+        """A table or view with the changes so far, or None if it is being dropped."""
         return None if oid in plan.relations else changed.get(oid) or ddl.catalog.relation_by_id(oid)
 
     def take_out(oid: int, field: str, part: int) -> None:
-        """Remove a constraint, trigger, policy or rule from its field of a relation that stays."""
+        """Remove a constraint, trigger, policy or rule from the given field of a surviving relation."""
         current = left(oid)
         if current is not None:
             changed[oid] = replace(current, **{field: tuple(one for one in getattr(current, field) if one.oid != part)})
@@ -459,7 +459,7 @@ def _foreign_keys(table: Table | None) -> tuple[ForeignKey, ...]:
 
 
 async def _forget_storage(ddl: Ddl, relation: StoredRelation) -> None:
-    """Let rows and positions be removed after the commit."""
+    """Arrange for a relation's rows and sequence position to be deleted when the transaction commits."""
     if isinstance(relation, Table):
         await refuse_in_use(ddl, relation, "DROP TABLE")
         await ddl.mark_dropped(relation)

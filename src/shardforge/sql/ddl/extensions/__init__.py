@@ -1,7 +1,8 @@
-"""This package carries out the statements on extensions.
+"""Implements CREATE, ALTER and DROP EXTENSION.
 
-`installing` runs the scripts of CREATE EXTENSION and ALTER EXTENSION ... UPDATE, and `altering` has the other changes.
-`guards` has what other statements ask before they drop or replace an object, and `dropping` is the part of DROP.
+`installing` runs the scripts of CREATE EXTENSION and ALTER EXTENSION ... UPDATE, and `altering` handles the other
+changes. `guards` has the checks that other statements make before they drop or replace an object. `dropping` extends
+DROP to extensions and their members.
 
-Invariant: `Ddl.apply` keeps the list of members in the transaction that makes or drops them.
+Invariant: `Ddl.apply` updates an extension's member list in the same transaction that creates or drops a member.
 """

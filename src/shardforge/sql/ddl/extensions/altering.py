@@ -1,4 +1,4 @@
-"""The changes of an extension that need no files: ADD, DROP, SET SCHEMA, COMMENT, and the tables that dumps include.
+"""Implements the extension changes that need no script: ADD, DROP, SET SCHEMA, COMMENT and dumped tables.
 
 Source: PostgreSQL 15, ALTER EXTENSION and section 38.17.3.
 """
@@ -33,7 +33,7 @@ from shardforge.sql.extensions.members import Described, Member, oid_of
 async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
     """COMMENT ON EXTENSION."""
     if name == PLPGSQL:
-        ddl.notice("the comment on extension plpgsql is fixed")
+        ddl.notice("the comment on extension plpgsql cannot be changed")
     else:
         await ddl.put(replace(await altered_extension(ddl, name, TableLockMode.SHARE_UPDATE_EXCLUSIVE), comment=text))
 
@@ -108,7 +108,7 @@ async def _find(ddl: Ddl, kind: str, target: Node) -> object:
 
 
 async def _locked(ddl: Ddl, found: object) -> Member:
-    """One of the user's objects, which nobody else can drop or add to an extension any more."""
+    """Check that the user owns an object, and lock it so that no one else can drop it or add it to an extension."""
     if not isinstance(found, Member) or (oid_of(found) < FIRST_USER_OID and oid_of(found) != PUBLIC_SCHEMA):
         raise unsupported("ALTER EXTENSION with a built-in object")
     stored: Descriptor
@@ -128,7 +128,7 @@ async def _locked(ddl: Ddl, found: object) -> Member:
 
 
 async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
-    """ALTER EXTENSION ... SET SCHEMA. Raises: 0A000 unless it is relocatable, 55000, 42501, and for a taken name."""
+    """Execute ALTER EXTENSION ... SET SCHEMA. Raises: 0A000 unless relocatable, 55000, 42501, or a name conflict."""
     extension = await altered_extension(ddl, name, TableLockMode.ACCESS_EXCLUSIVE)
     old = ddl.catalog.schema_by_id(extension.schema_id)
     assert old is not None, "an extension's schema exists while the extension does"
@@ -150,7 +150,7 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
     for routine in ddl.catalog.routines.called():
         operators = tuple(replace(one, schema_id=schema.id) if one.oid in moved else one for one in routine.operators)
         if operators != routine.operators:
-            with ddl.permitted():  # an operator is stored with its function, which may be another role's
+            with ddl.permitted():  # an operator is stored with its function, which another role may own
                 await ddl.revise(routine, operators=operators)
 
 
@@ -172,7 +172,7 @@ def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
 
 
 def _check_free(ddl: Ddl, member: Member, schema: Schema) -> None:
-    """Refuse the clashes of names that `Ddl.apply` does not see."""
+    """Reject the name conflicts that `Ddl.apply` does not detect."""
     if isinstance(member, StoredRelation):
         if ddl.catalog.relation_in(schema, member.name) is not None:
             raise QueryError(f'relation "{member.name}" already exists in schema "{schema.name}"', "42P07")

@@ -1,4 +1,4 @@
-"""The part of extensions in a DROP. An extension takes its members along, and a member takes its extension."""
+"""Extends DROP to extensions. Dropping one drops its members, and cascading to a member drops its extension."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from shardforge.sql.extensions.members import Described, Member, extension_with,
 
 
 async def with_dependents(ddl: Ddl, named: DropPlan, what: str) -> DropPlan:
-    """A plan with all that depends on the named objects. Raises: 2BP01 if a member is named without its extension.
+    """Expand a plan with all dependents. Raises: 2BP01 if a member is named without its extension.
 
-    The search begins again when it reaches another extension, because the members of that one are not to be reported.
+    The search restarts whenever it reaches another extension, because that extension's members must not be reported.
     """
     check_droppable(ddl, named.descriptors(), named.extensions)
     silent: set[str] = set()
@@ -39,7 +39,7 @@ async def with_dependents(ddl: Ddl, named: DropPlan, what: str) -> DropPlan:
 
 
 def _reached(ddl: Ddl, plan: DropPlan, named: DropPlan) -> list[tuple[Extension, str]]:
-    """The further extensions that a plan reaches, each with the object by which it does."""
+    """The additional extensions that a plan reaches, each with a description of the object that leads to it."""
     found = {oid: (one, f"extension {one.name}") for oid, one in plan.extensions.items()}
     for descriptor in plan.descriptors():
         for member in objects_in(descriptor).values():
@@ -50,7 +50,10 @@ def _reached(ddl: Ddl, plan: DropPlan, named: DropPlan) -> list[tuple[Extension,
 
 
 async def _add(ddl: Ddl, plan: DropPlan, extension: Extension) -> list[Member]:
-    """Lock an extension and its members, and add them. Return its operators and casts, which a plan does not hold."""
+    """Lock an extension and its members and add them to the plan.
+
+    Returns its operators and casts, for which a plan has no fields of their own.
+    """
     if extension.id == ddl.ctx.installing:
         raise QueryError(f'cannot drop extension "{extension.name}" because it is being modified', "55000")
     extension = plan.extensions[extension.id] = await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE)
@@ -73,7 +76,7 @@ async def _add(ddl: Ddl, plan: DropPlan, extension: Extension) -> list[Member]:
 
 
 async def locked_members(ddl: Ddl, extension: Extension) -> list[Member]:
-    """The members of a locked extension, once nobody else uses them."""
+    """Lock the members of an already locked extension exclusively, and return their latest descriptors."""
     for member in members_of(ddl.catalog, extension):
         if isinstance(member, Described):
             await ddl.acquire(ddl.change(member), TableLockMode.ACCESS_EXCLUSIVE, member.name)
@@ -81,7 +84,7 @@ async def locked_members(ddl: Ddl, extension: Extension) -> list[Member]:
 
 
 async def drop_parts_of(ddl: Ddl, plan: DropPlan) -> None:
-    """Drop those operators and casts of a plan's extensions that are stored with functions which stay."""
+    """Drop the operators and casts of the plan's extensions that are stored with surviving functions."""
     gone = {oid for extension in plan.extensions.values() for oid in extension.members}
     for routine in ddl.catalog.routines.called() if gone else ():
         if not gone.isdisjoint(objects_in(routine)):

@@ -1,4 +1,4 @@
-"""Only an extension's own script may drop its members, and that script may take over no other object."""
+"""Checks that only an extension's own script drops its members, and that the script adopts no other object."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.sql.extensions.members import Member, extension_with
 
 
 def describe_member(ddl: Ddl, member: Member) -> str:
-    """The object as messages name it."""
+    """Describe an extension member for a message."""
     if isinstance(member, Operator):
         return describe_operator(ddl.catalog, member, ddl.search_path)
     if isinstance(member, Cast):
@@ -23,7 +23,7 @@ def describe_member(ddl: Ddl, member: Member) -> str:
 
 
 def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] = ()) -> None:
-    """Raises: 2BP01 if one of the objects is a member of an extension that is not among the `dropped`."""
+    """Raise 2BP01 if any of the objects belongs to an extension that is not in `dropped`."""
     free = {ddl.ctx.installing, *dropped}
     for found in objects:
         if isinstance(found, Member) and (holder := extension_with(ddl.catalog, found)) and holder.id not in free:
@@ -35,7 +35,7 @@ def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] 
 
 
 def check_reusable(ddl: Ddl, found: object) -> None:
-    """Raises: 55000 if OR REPLACE or IF NOT EXISTS in a script meets an object that any user could have put there."""
+    """Raise 55000 if OR REPLACE or IF NOT EXISTS in a script finds a non-member, which any user could have created."""
     extension = ddl.catalog.extensions.get(ddl.ctx.installing)
     if extension is not None and isinstance(found, Member) and extension_with(ddl.catalog, found) is not extension:
         raise QueryError(

@@ -1,6 +1,6 @@
-"""CREATE EXTENSION and ALTER EXTENSION ... UPDATE, which run an extension's scripts in the session's transaction.
+"""Implements CREATE EXTENSION and ALTER EXTENSION ... UPDATE, which run scripts in the session's transaction.
 
-Source: PostgreSQL 15, section 38.17; `@extschema:name@` is of PostgreSQL 16.
+Source: PostgreSQL 15, section 38.17; `@extschema:name@` is from PostgreSQL 16.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from shardforge.sql.parse.options import options_by_name
 _ECHO: Final = re.compile(r"^\\echo.*", re.MULTILINE)
 _PLACEHOLDER: Final = re.compile(r"@extowner@|@extschema(?::([^@\n]++))?@|MODULE_PATHNAME")
 _QUOTES: Final = "\"$'\\"
-"""A name with one of these could end the quotes in which a script has put its placeholder."""
+"""Characters rejected in substituted names, because they could break out of the quotes around a placeholder."""
 
 
 class _Request(NamedTuple):
-    """What a statement asks for. With CASCADE it holds for the required extensions too."""
+    """The options of a statement. With CASCADE, they also apply to the required extensions."""
 
     verb: str
     schema: str | None = None
     cascade: bool = False
     waiting: tuple[str, ...] = ()
-    """The extensions for which this one is installed."""
+    """The chain of extensions that require this one, used to detect cycles."""
 
 
 def find_extension(ddl: Ddl, name: str) -> Extension:
-    """The extension of that name. Raises: 42704, 0A000."""
+    """Look up an installed extension. Raises: 42704, 0A000."""
     if name == PLPGSQL:
         raise unsupported("changing or dropping the extension plpgsql")
     found = ddl.catalog.extensions.named(name)
@@ -55,7 +55,7 @@ def find_extension(ddl: Ddl, name: str) -> Extension:
 
 
 async def altered_extension(ddl: Ddl, name: str, mode: TableLockMode) -> Extension:
-    """The user's extension of that name, locked. Raises: 42704, 42501."""
+    """Look up an extension, check that the user owns it, and lock it. Raises: 42704, 42501."""
     found = find_extension(ddl, name)
     if ddl.ctx.access is not None:
         ownership.require_owner(ddl.ctx.access, found)
@@ -63,7 +63,7 @@ async def altered_extension(ddl: Ddl, name: str, mode: TableLockMode) -> Extensi
 
 
 def is_installed(ddl: Ddl, name: str) -> bool:
-    """Whether the database has an extension."""
+    """Whether an extension is installed in the database."""
     return name == PLPGSQL or ddl.catalog.extensions.named(name) is not None
 
 
@@ -81,7 +81,7 @@ def _version(package: Package, wanted: str | None) -> str:
 
 
 async def create_extension(ddl: Ddl, node: Node) -> str:
-    """CREATE EXTENSION. Raises: 42710 when it is there, 0A000 when this node has no such extension."""
+    """Execute CREATE EXTENSION. Raises: 42710 if it is installed, 0A000 if it is not available on this node."""
     name = node["extname"]
     if is_installed(ddl, name):
         if not node.get("if_not_exists"):
@@ -111,7 +111,7 @@ async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) ->
     for row in pgdata.extension_types():
         if pgdata.extension_of(row.oid) == name and ddl.catalog.user_type(schema.name, row.typname):
             raise QueryError(f'type "{row.typname}" already exists', "42710")
-    await _require(ddl, name, control, request)  # first, so that the required extensions are the older ones
+    await _require(ddl, name, control, request)  # first, so that required extensions get lower oids
     extension = Extension(await ddl.new_oid(), name, schema.id, version, ddl.owner, control.comment)
     if from_files:
         extension = replace(extension, from_files=True, relocatable=control.relocatable)
@@ -120,7 +120,7 @@ async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) ->
 
 
 async def update_extension(ddl: Ddl, node: Node) -> str:
-    """ALTER EXTENSION ... UPDATE. Raises: 22023 if no scripts lead to the version."""
+    """Execute ALTER EXTENSION ... UPDATE. Raises: 22023 if there is no update path to the version."""
     if ddl.ctx.installing:
         raise QueryError("nested ALTER EXTENSION is not supported", "0A000")
     name = node["extname"]
@@ -140,7 +140,7 @@ async def update_extension(ddl: Ddl, node: Node) -> str:
 
 
 async def _schema(ddl: Ddl, name: str, control: Control, request: _Request) -> Schema:
-    """The schema of a new extension. One that its control file names is made, and is no member."""
+    """Choose a new extension's schema. One named by the control file is created if missing, but is not a member."""
     named = None if request.schema is None else ddl.catalog.schema_for_lookup(request.schema, ddl.search_path)
     if control.schema is None:
         return named or ddl.catalog.creation_schema(ddl.search_path)
@@ -150,7 +150,7 @@ async def _schema(ddl: Ddl, name: str, control: Control, request: _Request) -> S
 
 
 async def _require(ddl: Ddl, name: str, control: Control, request: _Request) -> None:
-    """See that the required extensions are there, and stay until the transaction ends. Raises: 42704, 42P19."""
+    """Ensure that the required extensions are installed, and lock them against DROP. Raises: 42704, 42P19."""
     for required in control.requires:
         if not is_installed(ddl, required):
             if not request.cascade:
@@ -166,7 +166,7 @@ async def _require(ddl: Ddl, name: str, control: Control, request: _Request) -> 
 
 
 async def _run(ddl: Ddl, extension: Extension, package: Package, script: Script, request: _Request) -> Extension:
-    """Run one script, and return the extension as it leaves it."""
+    """Run one script and return the extension's resulting descriptor."""
     name, control = extension.name, package.control_of(script[-1])
     await _require(ddl, name, control, request)
     role = _acting_role(ddl, extension, control, "create" if len(script) == 1 else "update")
@@ -180,7 +180,7 @@ async def _run(ddl: Ddl, extension: Extension, package: Package, script: Script,
     extension = find_extension(ddl, name)
     known = members.objects_by_oid(ddl.catalog, (*extension.members, *(one.oid for one in extension.privileges)))
     if temporary := {oid for oid, one in known.items() if members.is_temporary(ddl.catalog, one)}:
-        await _put(ddl, members.without(extension, temporary))  # or else the end of the session would drop it
+        await _put(ddl, members.without(extension, temporary))  # or ending the session would drop the extension
     return find_extension(ddl, name)
 
 
@@ -198,9 +198,9 @@ def _schema_name(ddl: Ddl, extension: str) -> str:
 
 
 def _acting_role(ddl: Ddl, extension: Extension, control: Control, verb: str) -> Role | None:
-    """The role as which a script runs, if that is not the user. Raises: 42501.
+    """The role to run a script as, or None for the current user. Raises: 42501.
 
-    Every built-in extension but pgaudit counts as trusted, because none of them gives its owner any right.
+    All built-in extensions except pgaudit are trusted, because none of them gives its owner any privileges.
     """
     access = ddl.ctx.access
     if access is None or not control.superuser or (not extension.from_files and verb == "update"):
@@ -214,7 +214,7 @@ def _acting_role(ddl: Ddl, extension: Extension, control: Control, verb: str) ->
 
 
 def _filled(text: str, extension: Extension, control: Control, schemas: dict[str, str], owner: str) -> str:
-    """A script with the values of its placeholders. It takes one pass, because a name may look like a placeholder."""
+    """Substitute a script's placeholders. This is a single pass, because a value may look like a placeholder."""
 
     def value(match: re.Match[str]) -> str:
         whose = match[1] or extension.name

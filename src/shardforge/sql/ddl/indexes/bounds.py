@@ -1,4 +1,7 @@
-"""The bounds of partitions hold keys, as an index does. Their texts give these keys again by another library."""
+"""Re-encodes partition bounds from their SQL text after the collation library has changed.
+
+Like index entries, bounds are stored as encoded keys, which depend on the version of the library.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,16 @@ from shardforge.sql.types.collation.orders import is_current, recorded, unrecord
 
 
 async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
-    """The partitions with the bounds that their texts have in the orders of `table`. Raises: 42P17 for an empty one."""
+    """Return the partitions with their bounds re-encoded in the collations of `table`.
+
+    Raises: 42P17 if one is empty.
+    """
     found = []
     for partition in partitions_of(ddl.catalog, table):
         bound = partition.bound
         if bound is not None and not bound.default:
             [statement] = parse(f"CREATE TABLE part PARTITION OF whole {bound.text}")
-            with ddl.ctx.as_owner(table):  # the input of a row or an array may run the checks of domains
+            with ddl.ctx.as_owner(table):  # parsing a row or array may run domain constraints
                 made = await bound_of(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
             bound = replace(bound, lower=made.lower, upper=made.upper, keys=made.keys)
         found.append(replace(partition, bound=bound))
@@ -30,15 +36,18 @@ async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
 
 
 def has_older_bounds(table: Table) -> bool:
-    """Whether its partitions have bounds by another library than new ones get."""
+    """Whether the table's partition bounds were encoded by a collation library other than the current one."""
     columns = table.partitioning.columns if table.partitioning else ()
     return not all(is_current(column.recorded_order) for column in columns)
 
 
 async def renew_bounds(ddl: Ddl, known: Table) -> None:
-    """Encode the bounds as new keys are. No row is moved. Raises: 42P17, 23514 if one would have to be."""
+    """Re-encode the bounds with the current library.
+
+    Moves no rows. Raises: 42P17; 23514 if a row would have to move.
+    """
     table = await lock_whole(ddl, known)
-    assert table.partitioning is not None, "asked of partitioned tables"
+    assert table.partitioning is not None, "only called for partitioned tables"
     partitioning = replace(table.partitioning, columns=tuple(map(_renewed, table.partitioning.columns)))
     partitioning = with_new_records(ddl, table, partitioning)
     table = replace(table, partitioning=partitioning, version=table.version + 1)
@@ -48,7 +57,7 @@ async def renew_bounds(ddl: Ddl, known: Table) -> None:
         if clash := overlapping(partitioning, bound, bounds[:place]):
             raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     await ddl.put(table, *(replace(one, version=one.version + 1) for one in partitions))
-    with ddl.ctx.as_owner(table):  # the keys of the other levels may have other owners
+    with ddl.ctx.as_owner(table):  # other levels of the hierarchy may have other owners
         await check_rows(ddl, table, 'a row of "{}" belongs in another partition now', key_of=table)
 
 

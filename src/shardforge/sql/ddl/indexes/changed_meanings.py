@@ -1,7 +1,7 @@
-"""Rebuilds the indexes whose expressions a DDL statement has given another meaning.
+"""Rebuilds the indexes whose expressions changed meaning because of a DDL statement.
 
-An expression follows the defaults of the parameters that it omits, and the columns of the rows that it builds.
-PostgreSQL keeps the old entries then, and its index is corrupt.
+An expression depends on the defaults of the function parameters that it omits, and on the columns of the row values
+that it builds. When these change, PostgreSQL keeps the old entries, which corrupts its index.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.sql.ddl.indexes.reindex import rebuild
 
 
 async def refresh_indexes(ddl: Ddl) -> None:
-    """End a DDL statement. Raises: 0A000 if it changes a partition key, and what building an index raises."""
+    """Rebuild affected indexes at statement end. Raises: 0A000 if a partition key is affected; index build errors."""
     tables: set[int] = set()
     routines: set[int] = set()
     row_types: set[int] = set()
@@ -59,14 +59,14 @@ def _fields(row: RowType) -> list[tuple[str, int]]:
 
 
 async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
-    """The tables that call the routines, also through the defaults of others. None of them gets a new index now."""
+    """Find the tables that call the routines, directly or via parameter defaults, and lock out index creation."""
     reached: set[int] = set()
     waiting = sorted(routines)
     while waiting:
         oid = waiting.pop()
         if oid not in reached and (known := ddl.catalog.routines.get(oid)) is not None:
             reached.add(oid)
-            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # a table that begins to call it locks it
+            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that adds a call must lock it
             waiting += [other.id for other in Mentions(ddl.catalog).signatures(oid)]
     tables = [user for user in Mentions(ddl.catalog).relations(*reached) if isinstance(user, Table)]
     for table in tables:
@@ -75,7 +75,7 @@ async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
 
 
 def _builds_row(ddl: Ddl, table: Table, text: str, row_types: set[int]) -> bool:
-    """Whether an expression builds a row of one of these types, other than to take a field of it."""
+    """Whether an expression builds a row of one of these types, other than just to select a field from it."""
     if row_types.isdisjoint(types_named(text)):
         return False
     parts = list(walk.nodes(expressions.bind(ddl, table, text)))
@@ -85,7 +85,7 @@ def _builds_row(ddl: Ddl, table: Table, text: str, row_types: set[int]) -> bool:
 
 
 def _has_other_defaults(ddl: Ddl, table: Table, text: str, routines: set[int]) -> bool:
-    """Whether a call omits an argument for which one of these routines has got another default."""
+    """Whether a call to one of these routines omits an argument whose default has changed."""
     if not routines or not routines_named(text):
         return False
     before = dataclasses.replace(expressions.environment(ddl), catalog=ddl.before)
@@ -93,7 +93,7 @@ def _has_other_defaults(ddl: Ddl, table: Table, text: str, routines: set[int]) -
 
 
 def _check_partition_key(ddl: Ddl, table: Table, routines: set[int], row_types: set[int]) -> None:
-    """Rows cannot move to other partitions."""
+    """Reject a change to the meaning of a partition key, because rows cannot be moved between partitions."""
     for part in () if table.partitioning is None else table.partitioning.columns:
         text = part.expression or ""
         if _has_other_defaults(ddl, table, text, routines) or _builds_row(ddl, table, text, row_types):
@@ -120,6 +120,6 @@ async def _refresh(ddl: Ddl, table: Table, index: Index, routines: set[int], row
             hint="Wait until the index is built, or drop it.",
         )
     for text in index.texts:
-        expressions.index_key(ddl, table, text)  # it raises what CREATE INDEX would
+        expressions.index_key(ddl, table, text)  # raises the same errors as CREATE INDEX
     if table.partitioning is None:
         await rebuild(ddl, IndexId(table.id, index.id))

@@ -1,17 +1,20 @@
-"""Indexes that are built and dropped while clients write to the table: the steps, each a transaction of its own.
+"""Builds and drops indexes while clients write to the table, in steps that each run in their own transaction.
 
-An index goes through three states, and through the same ones backwards when it is dropped:
+An index passes through three states when it is built, and through the same states in reverse when it is dropped:
 
-    delete_only   a change of a row removes the row's entries, and writes none
-    write_only    every change keeps the index up, and no query reads it
+    delete_only   writes to a row remove its entries but add none
+    write_only    all writes maintain the index, but queries do not read it
     public        the index is complete, and queries read it
 
-No step takes a lock that writers wait for, so statements that know the previous state may still be running. Each step
-first waits for their transactions. Statements in two neighbouring states then leave no entry without its row.
+No step takes a lock that blocks writers, so statements that saw the previous state may still be running. Each step
+first waits for their transactions to end. At most two adjacent states are therefore in use at once, which cannot leave
+an entry without its row.
 
-Before the index becomes public, the rows that were there get their entries, a batch at a time. A batch locks its rows
-for share, so that none changes while its entry is written. Many rows get theirs by files (`files.fill_by_files`).
-A failure on the way leaves an index that is not valid, to be dropped.
+Before the index becomes public, the existing rows are backfilled in batches. Each batch takes share locks on its rows,
+so that none changes while its entry is written. Large tables are backfilled by workers (`by_workers.fill_by_files`).
+
+If a step fails, the index remains invalid and has to be dropped.
+
 Source: PostgreSQL 15, chapter "CREATE INDEX" (Building Indexes Concurrently); Rae et al., "Online, Asynchronous Schema
 Change in F1", section 3.2.
 """
@@ -41,21 +44,21 @@ from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 ROWS_A_BATCH: Final = limits.declare(__name__, "ROWS_A_BATCH", 200, small=3)
-"""Their writers wait for one commit."""
+"""Rows per backfill transaction. Writers of these rows wait until it commits."""
 ATTEMPTS: Final = 100
 _AGAIN: Final = {"40001", "40P01"}
 BESIDE_WRITERS: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
 
 
 class IndexId(NamedTuple):
-    """Names an index from one transaction to the next."""
+    """Identifies an index across transactions."""
 
     table_id: TableId
     index_id: TableId
 
 
 async def locked(ddl: Ddl, which: IndexId, mode: TableLockMode = BESIDE_WRITERS) -> tuple[Table, Index] | None:
-    """The table and its index as they are once the table is locked; None if either has been dropped."""
+    """Lock the table and return its latest descriptor and the index. Returns None if either was dropped."""
     known = ddl.catalog.table_by_id(which.table_id)
     if known is None:
         return None
@@ -64,7 +67,7 @@ async def locked(ddl: Ddl, which: IndexId, mode: TableLockMode = BESIDE_WRITERS)
 
 
 async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
-    with ddl.permitted():  # the statement has checked its rights before its first step
+    with ddl.permitted():  # privileges were checked before the first step
         await ddl.put(replace(build.replace_index(table, replace(index, state=state)), version=table.version + 1))
 
 
@@ -72,7 +75,7 @@ async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
 
 
 async def declare(ddl: Ddl, node: Node) -> IndexId | None:
-    """The first step of CREATE INDEX CONCURRENTLY. None: there is an index of that name, and may be."""
+    """The first step of CREATE INDEX CONCURRENTLY. Returns None if IF NOT EXISTS skips the index."""
     defined = await define_index(ddl, node, BESIDE_WRITERS)
     if defined is None:
         return None
@@ -84,14 +87,14 @@ async def declare(ddl: Ddl, node: Node) -> IndexId | None:
 
 
 async def start_writing(ddl: Ddl, which: IndexId) -> None:
-    """Let writers keep a declared index up. Raises: 42P01."""
+    """Advance a declared index to write_only, so that writers maintain it. Raises: 42P01."""
     table, index = await _after_older_writers(ddl, which)
     if index.state == "delete_only":
         await _set_state(ddl, table, index, "write_only")
 
 
 async def complete(ddl: Ddl, which: IndexId) -> None:
-    """Write the entries of the rows that are there, and make the index public. Raises: 23505, 42P01."""
+    """Backfill the existing rows and make the index public. Raises: 23505, 42P01."""
     table, index = await _after_older_writers(ddl, which)
     if index.state == "delete_only":
         raise _dropped()
@@ -108,7 +111,7 @@ async def complete(ddl: Ddl, which: IndexId) -> None:
 
 
 async def _after_older_writers(ddl: Ddl, which: IndexId) -> tuple[Table, Index]:
-    """The table and its index, once every writer knows the index's state."""
+    """Return the table and the index after waiting for writers that may have seen an older state."""
     found = await locked(ddl, which)
     if found is None:
         raise _dropped()
@@ -117,7 +120,7 @@ async def _after_older_writers(ddl: Ddl, which: IndexId) -> tuple[Table, Index]:
 
 
 def _dropped() -> QueryError:
-    return QueryError("the index was dropped while it was built", "42P01")
+    return QueryError("the index was dropped while it was being built", "42P01")
 
 
 async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> None:
@@ -131,7 +134,7 @@ async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -
             keys = [key for key, _ in chunk]
             for start in range(0, len(keys), ROWS_A_BATCH):
                 batch = keys[start : start + ROWS_A_BATCH]
-                # A batch that waited for one row would keep the writers of its other rows waiting too.
+                # Skip locked rows and handle them singly. A waiting batch would block the writers of all its rows.
                 for busy in await _fill_batch(ddl, rows, entries, batch, WaitPolicy.SKIP):
                     await _fill_batch(ddl, rows, entries, [busy], WaitPolicy.BLOCK)
                 progress.rows += len(batch)
@@ -142,7 +145,7 @@ async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -
 async def _fill_batch(
     ddl: Ddl, rows: RowWriter, entries: IndexWriter, keys: Sequence[bytes], policy: WaitPolicy
 ) -> list[bytes]:
-    """Commit `_write_entries`; once more, should a writer get in the way."""
+    """Run `_write_entries` in its own transaction, retrying on serialization failures and deadlocks."""
     attempt = 1
     while True:
         transaction = ddl.store.coordinator.begin(Isolation.READ_COMMITTED)
@@ -168,7 +171,7 @@ async def _write_entries(
     keys: Sequence[bytes],
     policy: WaitPolicy,
 ) -> list[bytes]:
-    """Write the entries of the rows under `keys`, as they are now. Returns the keys that were skipped as locked."""
+    """Lock the rows with these keys and write their entries. Returns the keys skipped because they were locked."""
     rows, entries = writers
     unique: dict[bytes, tuple[bytes, Sequence[object]]] = {}
     skipped = []
@@ -176,7 +179,7 @@ async def _write_entries(
     for lock in await transaction.lock(keys, LockStrength.SHARE, policy):
         if not lock.granted:
             skipped.append(lock.key)
-        elif lock.value is not None:  # else it was deleted meanwhile
+        elif lock.value is not None:  # otherwise the row was deleted concurrently
             row = rows.decode(lock.value)
             for found in entries.entries(row, context):
                 if not found.unique:
@@ -201,7 +204,7 @@ async def _write_entries(
 
 
 async def retire(ddl: Ddl, which: IndexId) -> bool:
-    """Take an index one state further towards its removal. True: it is gone. Raises: 2BP01."""
+    """Move an index one state closer to removal. Returns True once it is dropped. Raises: 2BP01."""
     found = await locked(ddl, which)
     if found is None:
         return True

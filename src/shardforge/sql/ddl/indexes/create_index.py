@@ -1,7 +1,8 @@
-"""CREATE INDEX and ALTER INDEX.
+"""Implements CREATE INDEX and ALTER INDEX ... RENAME.
 
-The index is built while the table is locked against writes: its entries are written by the DDL's own transaction, or in
-transactions of their own when there are many (see `backfill`). CONCURRENTLY writers go on: see `concurrently`.
+The index is built while the table is locked against writes. Its entries are written in the DDL's own transaction, or in
+separate transactions if there are many (see `backfill`). For CREATE INDEX CONCURRENTLY, see `concurrently`.
+
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (DefineIndex).
 """
 
@@ -39,28 +40,28 @@ from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.registry import format_type
 
 _SINGLE: Final = ("hash", "spgist", *NEAREST)
-"""The access methods whose indexes have one column."""
+"""The access methods that allow only one column."""
 _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
-"""The access methods whose indexes are kept in the order of their columns, unless GIN's classes fit."""
+"""The access methods implemented as ordered indexes, unless their operator classes allow an inverted index."""
 _WITHOUT_EFFECT: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
-"""The operator classes of which no index answers any operator."""
+"""The operator classes that are accepted but do not speed up any operator."""
 
 
 async def create_index(ddl: Ddl, node: Node) -> str:
-    """CREATE [UNIQUE] INDEX [IF NOT EXISTS]; CONCURRENTLY is `concurrently`'s."""
+    """Execute CREATE [UNIQUE] INDEX [IF NOT EXISTS], without CONCURRENTLY."""
     defined = await define_index(ddl, node, TableLockMode.SHARE)
     if defined is not None:
         before = ddl.catalog.table_by_id(defined[0].id)
         await build_index(ddl, *defined)
         if before is not None and before.partitions and node["relation"].get("inh"):
-            from shardforge.sql.ddl.tables.partitions import pass_on  # which defines indexes too
+            from shardforge.sql.ddl.tables.partitions import pass_on  # circular: it also defines indexes
 
             await pass_on(ddl, before)
     return "CREATE INDEX"
 
 
 async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table, Index] | None:
-    """The table, locked in `mode`, with the new index, and that one; None: there is one of the name already."""
+    """Lock the table in `mode` and return (table with the new index, index). None if IF NOT EXISTS skips it."""
     found = find(ddl, node["relation"])
     if isinstance(found, View):
         raise QueryError(
@@ -116,28 +117,28 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
 
 
 def _report_limits(ddl: Ddl, index: Index) -> None:
-    """Send a notice for each purpose that the index serves in PostgreSQL, and not here."""
+    """Send a notice for each kind of query that the index would speed up in PostgreSQL but does not here."""
     for part in index.columns:
         used = class_of(index.method, part)
         if used is not None and (index.method, used.opcname) in _WITHOUT_EFFECT:
             message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
-            ddl.notice(message, detail="Queries with these operators read the table.")
+            ddl.notice(message, detail="Queries with these operators scan the table.")
     if index.method in ("brin", "bloom") and len(index.columns) > 1:
         message = f'index "{index.name}" serves only queries with a condition on its first column'
-        ddl.notice(message, detail="It is kept in the order of its columns. The others need indexes of their own.")
+        ddl.notice(message, detail="It is sorted by its columns in order. The other columns need separate indexes.")
 
 
 def check_kept(index: Index) -> None:
-    """0A000 unless all columns can be kept in one way: by the terms of their values, or in order."""
+    """Raise 0A000 unless all columns support the same structure, either inverted or ordered."""
     for part in index.columns:
         if not index.inverted:
             build.require_order(part.type_oid, index.method)
         elif not replace(index, columns=(part,)).inverted:
-            raise unsupported("a GiST index over columns of such different kinds")
+            raise unsupported("a GiST index on this combination of column types")
 
 
 def check_method(ddl: Ddl, node: Node) -> None:
-    """Raises: 42704 for an access method that there is not, 0A000 for what one cannot do."""
+    """Raise 42704 for an unknown access method, or 0A000 for a feature that it does not support."""
     method = node.get("accessMethod", "btree")
     require_method(ddl.catalog, method)
     if method != "btree" and node.get("unique"):
@@ -151,15 +152,16 @@ def check_method(ddl: Ddl, node: Node) -> None:
 def index_part(
     ddl: Ddl, table: Table, node: Node, method: str, *, may_cast: bool = False, places_rows: bool = False
 ) -> IndexColumn:
-    """A column of an index, from an IndexElem. `may_cast`: under another type's class it becomes an expression.
+    """Build an index column from an IndexElem.
 
-    `places_rows`: it is a part of a partition key, so its order decides results.
+    With `may_cast`, a column with another type's operator class becomes a cast expression. `places_rows` means that it
+    is part of a partition key, so its sort order affects results.
     """
     descending = node.get("ordering") == "SORTBY_DESC"
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
     nulls_first = descending if nulls == "SORTBY_NULLS_DEFAULT" else nulls == "SORTBY_NULLS_FIRST"
     expression = None
-    while "CollateClause" in node.get("expr", ()):  # at the top of an expression, it is that of the index column
+    while "CollateClause" in node.get("expr", ()):  # a top-level COLLATE applies to the index column
         clause = node["expr"]["CollateClause"]
         node = {"collation": clause["collname"], **node, "expr": clause["arg"]}
     if "name" in node:
@@ -189,7 +191,7 @@ def index_part(
     elif expression is not None and collatable(type_oid):
         own, below = collation_of_stored(expression, table, expressions.environment(ddl)), collation_below(table, part)
         default = ddl.catalog.database.text_order
-        # A field or a COLLATE may give it another collation than its columns have.
+        # A field or a COLLATE clause may give the expression a different collation from that of its columns.
         if order_of(own, default) != order_of(below, default) and (places_rows or is_nondeterministic(own)):
             part = replace(part, collation=own or "default")
     if names:
@@ -200,7 +202,7 @@ def index_part(
 
 
 def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[str]) -> None:
-    """42704 when the method has no class for the type, 0A000 for an order, which GIN, GiST and BRIN have not."""
+    """Raise 42704 if the method has no operator class for the type, or 0A000 for ordering options, which it lacks."""
     if node.get("ordering", "SORTBY_DEFAULT") != "SORTBY_DEFAULT":
         raise QueryError(f'access method "{method}" does not support ASC/DESC options', "0A000")
     if node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT") != "SORTBY_NULLS_DEFAULT":
@@ -210,7 +212,7 @@ def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[
 
 
 def require_class(method: str, type_oid: int, sources: frozenset[str]) -> None:
-    """42704 when the method has no default class for the type."""
+    """Raise 42704 if the method has no default operator class for the type."""
     if default_class(method, type_oid, sources) is None:
         raise QueryError(
             f'data type {format_type(type_oid, None)} has no default operator class for access method "{method}"',
@@ -221,7 +223,7 @@ def require_class(method: str, type_oid: int, sources: frozenset[str]) -> None:
 
 
 def included(table: Table, node: Node) -> int:
-    """The column of an IndexElem of INCLUDE."""
+    """Resolve an IndexElem of an INCLUDE clause to a column id."""
     if "name" not in node:
         raise QueryError("expressions are not supported in included columns", "0A000")
     for given, what in (
@@ -240,7 +242,7 @@ def included(table: Table, node: Node) -> int:
 
 
 async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
-    """ALTER INDEX RENAME: a constraint's index and the constraint are one object here."""
+    """Rename an index. This also renames its constraint, because both are stored as one object."""
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     ddl.ensure_free(schema_of(ddl, table), name)
     if found.index.constraint and name in table.constraint_names():

@@ -1,4 +1,4 @@
-"""Removing indexes from their tables: DROP INDEX, and the index behind a dropped constraint."""
+"""Removes indexes from their tables, for DROP INDEX and for dropped constraints."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 
 
 async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: bool) -> None:
-    """DROP INDEX. Raises: 2BP01 for a constraint's index, or one that a foreign key needs."""
+    """Execute DROP INDEX. Raises: 2BP01 if a constraint owns the index or a foreign key relies on it."""
     for item in found:
         table = await ddl.lock_exclusively(item.table)
         await refuse_in_use(ddl, table, "DROP INDEX")
@@ -30,7 +30,7 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
         await release_unique(ddl, table, index, f"index {index.name}", cascade=cascade)
         await remove_index(ddl, table, index)
         if table.partitions:
-            from shardforge.sql.ddl.tables.partitions import pass_on  # which removes indexes too
+            from shardforge.sql.ddl.tables.partitions import pass_on  # circular: it also removes indexes
 
             await pass_on(ddl, table)
 
@@ -49,7 +49,7 @@ def check_droppable(ddl: Ddl, table: Table, index: Index) -> None:
 
 
 async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
-    """Drop the foreign keys that only this unique index makes possible; 2BP01 under RESTRICT."""
+    """Drop the foreign keys for which this is the only suitable unique index. Raises: 2BP01 under RESTRICT."""
     if not index.unique or index.predicate is not None or index.state != "public":
         return
     columns = tuple(part.column_id for part in index.columns)
@@ -75,7 +75,7 @@ async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cas
 
 
 async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:
-    """Take `owner` off its former target's list when it has no foreign key to it any more."""
+    """Remove `owner` from the target's `referenced_by` if it no longer has a foreign key to the target."""
     target = ddl.catalog.table_by_id(target_id)
     if target is None or any(key.target == target_id for key in owner.foreign_keys):
         return
@@ -86,7 +86,7 @@ async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:
 
 
 async def remove_index(ddl: Ddl, table: Table, index: Index) -> Table:
-    """Take the index off its table and let its entries be removed."""
+    """Remove the index from its table and schedule its entries for deletion."""
     current = ddl.existing_table(table.id)
     kept = tuple(i for i in current.indexes if i.id != index.id)
     changed = replace(current, indexes=kept, version=current.version + 1)

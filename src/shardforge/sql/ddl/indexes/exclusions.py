@@ -1,4 +1,6 @@
-"""EXCLUDE: an index with an operator for each column. Its rows are compared by `execute.constraints.exclusions`.
+"""Creates and validates EXCLUDE constraints, each of which is an index with one operator per column.
+
+The row comparison itself is in `execute.constraints.exclusions`.
 
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ComputeIndexAttrs), src/backend/executor/execIndexing.c.
 """
@@ -42,7 +44,7 @@ _OF_OTHERS: Final = ("=", "<>", "&&")
 
 
 async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
-    """The table with the constraint's index. Raises: 42710, 42P07, 42809, and what CREATE INDEX raises."""
+    """Return the table with the constraint's index added. Raises: 42710, 42P07, 42809, and CREATE INDEX errors."""
     method = wanted.method
     elements = [element for element, _ in wanted.elements]
     check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})
@@ -82,14 +84,14 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
 
 
 def operators_again(ddl: Ddl, index: Index) -> tuple[int, ...]:
-    """The operators of the same names, for an index whose columns have other types now. Raises: 42883, 42809."""
+    """Resolve an index's exclusion operators by name again after its column types changed. Raises: 42883, 42809."""
     rows = filter(None, map(operator_by_oid, index.exclusion))
     pairs = zip(index.columns, rows, strict=False)
     return tuple(_operator(ddl, part, [row.oprname], index.method) for part, row in pairs)
 
 
 def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
-    """The operator of a column. Raises: 42883, 42809."""
+    """Resolve and validate the exclusion operator of one column. Raises: 42883, 42809."""
     found = resolve_operator(names[-1], part.type_oid, part.type_oid)
     shown = format_type(part.type_oid, None)
     if not isinstance(found, OperatorRow):
@@ -111,27 +113,27 @@ def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int
 
 
 def _members(type_oid: int) -> tuple[str, ...]:
-    """The commutative operators that GiST's classes for a type have."""
+    """The commutative operators in the GiST operator classes for a type."""
     if subtype_of(type_oid) or range_of(type_oid):
         return _OF_RANGES
     return _OF_SHAPES if is_shape(type_oid) else _OF_OTHERS
 
 
 async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
-    """ADD EXCLUDE, verified over the rows."""
+    """Add an exclusion constraint and validate it against the existing rows."""
     table = await with_exclusion(ddl, table, wanted)
     return await build_exclusion(ddl, table, table.indexes[-1])
 
 
 async def build_exclusion(ddl: Ddl, table: Table, index: Index) -> Table:
-    """Fill the index of a new exclusion constraint. Raises: 23P01."""
+    """Build the index of a new exclusion constraint and validate the rows. Raises: 23P01."""
     table = await build_index(ddl, table, index)
     await verify_exclusion(ddl, table, index)
     return table
 
 
 async def verify_exclusion(ddl: Ddl, table: Table, index: Index) -> None:
-    """Raises: 23P01 when two rows exclude each other."""
+    """Raise 23P01 if two rows conflict."""
     with ddl.ctx.as_owner(table):
         await _compare_rows(ddl, table, index)
 

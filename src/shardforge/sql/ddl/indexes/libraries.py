@@ -1,9 +1,11 @@
-"""Finds out which library ICU has made the keys of a table, where its descriptor has no digest, and records it.
+"""Detects and records which ICU library produced a table's collation keys, if its descriptor has no digest.
 
-The version of the rules does not tell: ICU 72 and 73 share one, and their keys for `@` differ. So each installed
-library with that version is tried. It fits an index if it gives all rows exactly the entries that are stored. A sample
-would miss the one row with a rare character, and the few entries that an earlier release wrote with a changed library.
-The rows and the entries are read at one snapshot, so writers in other processes go on.
+The collation rule version does not identify the library: ICU 72 and 73 share one, yet their keys for `@` differ. So
+every installed library with that version is tried. A library matches an index if it reproduces exactly the stored
+entries from all rows. Sampling would miss a single row with a rare character, or the few entries that an earlier
+release wrote after the library had changed.
+
+Rows and entries are read at one snapshot, so writers in other processes are not blocked.
 """
 
 from __future__ import annotations
@@ -38,13 +40,13 @@ from shardforge.sql.types.collation.orders import digest_by, is_available, lacks
 from shardforge.txn.coordinator import Isolation, Transaction
 
 _BY_UNKNOWN: Final = ("0:und",)
-"""The `computed_by` of an index whose entries are not those of today's library. No library has this version."""
+"""The `computed_by` of an index whose entries do not match the current library. No library has this version."""
 
 
 async def record_libraries(ddl: Ddl, known: Table) -> Table:
-    """Store the digests of the libraries that fit. Keys that no library of this node fits stay unchecked."""
+    """Store the digests of the matching libraries. Keys that match no library on this node remain unchecked."""
     before = table = await ddl.lock(known, BESIDE_WRITERS)
-    for index in stored_indexes(before):  # the primary index comes first, and the others have its keys
+    for index in stored_indexes(before):  # primary index first, because the others contain its keys
         table = replace_index(table, await _checked_index(ddl, table, index))
     if has_unchecked_bounds(table):
         table = await _with_checked_bounds(ddl, table)
@@ -56,7 +58,7 @@ async def record_libraries(ddl: Ddl, known: Table) -> Table:
 def _with_digests[Part: IndexColumn | PartitionColumn](
     parts: tuple[Part, ...], orders: list[str]
 ) -> Iterator[tuple[Part, ...]]:
-    """The columns with the digests of each library that may have made their keys in these recorded orders."""
+    """Yield the columns once for each library that could have produced keys in `orders`, with its digests."""
     tried: list[list[str]] = []
     for library in icu.libraries():
         digests = [
@@ -89,7 +91,7 @@ async def _checked_index(ddl: Ddl, table: Table, index: Index) -> Index:
 
 
 async def _fits(ddl: Ddl, table: Table, index: Index) -> bool:
-    """Whether the stored entries of an index are those that this node makes from the rows."""
+    """Whether an index's stored entries equal those that this node computes from the rows."""
     table = replace_index(table, index)
     needed = index.recorded_orders + (() if index.unique else table.indexes[0].recorded_orders)
     if not all(map(is_available, needed)):
@@ -107,7 +109,7 @@ async def _has_entries_of_rows(ddl: Ddl, table: Table, index: Index, reading: Tr
             keys = [key for key, _ in wanted]
             stored = keys if index.primary else await reading.get_many(keys)
             present = sum(row_key == value for (_, row_key), value in zip(wanted, stored, strict=True))
-            if present < len(wanted) and index.state == "public":  # one that is being built lacks entries
+            if present < len(wanted) and index.state == "public":  # an index being built is incomplete
                 return False
             found += present
     return index.primary or found == await _count_entries(IndexSpace(table, index), reading)
@@ -128,10 +130,10 @@ async def _with_checked_bounds(ddl: Ddl, table: Table) -> Table:
 
 
 async def _has_these_bounds(ddl: Ddl, table: Table) -> bool:
-    """Whether the text of each bound gives the keys that are stored."""
+    """Whether encoding the text of each bound reproduces its stored keys."""
     try:
         return await with_new_bounds(ddl, table) == partitions_of(ddl.catalog, table)
     except QueryError as error:
         if error.sqlstate != "42P17":
             raise
-        return False  # a range is empty in this order
+        return False  # a range is empty under this collation

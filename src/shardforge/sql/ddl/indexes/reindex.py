@@ -1,9 +1,13 @@
-"""REINDEX: the entries of an index are written anew under another number, and the old ones are removed.
+"""Implements REINDEX, which writes an index's entries under a new index number and removes the old ones.
 
-Every write keeps a table's indexes up. So this is for an index that CREATE INDEX CONCURRENTLY left not valid, one that
-is suspected to be wrong, or one whose keys another library ICU has made. The rows themselves are the primary key's
-index; they are written anew only if the key's texts get other keys. So are the bounds of partitions.
-With CONCURRENTLY a twin is built beside the old index. The two then exchange their entries, and the twin is dropped.
+Writes always maintain a table's indexes, so REINDEX is needed only for an index that CREATE INDEX CONCURRENTLY left
+invalid, one suspected of corruption, or one whose keys were produced by a different ICU library. The primary index
+holds the rows themselves, so it is rewritten only if its key encoding would change. The same applies to partition
+bounds.
+
+With CONCURRENTLY, a second index (the twin) is built alongside the old one. The two then swap their entries, and the
+twin is dropped.
+
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
 """
 
@@ -49,17 +53,17 @@ _OPTIONS: Final = {"concurrently", "tablespace"} | ignored_options("CLUSTER, REI
 
 
 class Plan(NamedTuple):
-    """The work of one REINDEX."""
+    """The indexes that one REINDEX statement rebuilds, and its options."""
 
     rebuilds: list[IndexId]
     apart: str
-    """Why each index needs a transaction of its own: the statement that says so; empty: it does not."""
+    """If each index needs its own transaction, the command name to use in error messages. Otherwise empty."""
     concurrently: bool
     verbose: bool
 
 
 def plan(ddl: Ddl, node: Node) -> Plan:
-    """Which indexes a statement means. Raises: 42P01, 42809, 42501, 0A000."""
+    """Determine which indexes a REINDEX statement rebuilds. Raises: 42P01, 42809, 42501, 0A000."""
     options = _options(node)
     concurrently = "concurrently" in options
     kind = node["kind"]
@@ -129,11 +133,11 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
 
 def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
     for table in tables:
-        # Bounds place the table's rows, so its primary index stands for them.
+        # Partition bounds have no index of their own, so the primary index represents them in the plan.
         if not concurrently and (has_older_bounds(table) or has_stale_key(ddl.catalog, table)):
             yield IndexId(table.id, table.indexes[0].id)
         for index in table.indexes if table.partitioning is None else ():
-            if concurrently and index.state != "public":  # else each failed attempt would double its leftovers
+            if concurrently and index.state != "public":  # or each failed attempt would double the leftovers
                 name = f"{schema_of(ddl, table).name}.{index.name}"
                 ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
             elif _is_rebuilt(ddl, table, index, concurrently=concurrently):
@@ -141,7 +145,7 @@ def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iter
 
 
 def _with_parts(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> Iterator[IndexId]:
-    """An index, or those of the partitions that are its parts."""
+    """Yield an index or, for a partitioned table, the corresponding indexes of its partitions."""
     if table.partitioning is None:
         if _is_rebuilt(ddl, table, index, concurrently=concurrently):
             yield IndexId(table.id, index.id)
@@ -153,7 +157,7 @@ def _with_parts(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> 
 
 
 async def reindex(ddl: Ddl, node: Node) -> str:
-    """A REINDEX that fits the transaction it stands in; others are `session.commands.concurrently`'s. Raises: 25001."""
+    """Execute a REINDEX in the current transaction. `session.commands.concurrently` runs other forms. Raises: 25001."""
     found = plan(ddl, node)
     if found.apart:
         raise TransactionError(f"{found.apart} cannot run inside a transaction block", "25001")
@@ -163,7 +167,7 @@ async def reindex(ddl: Ddl, node: Node) -> str:
 
 
 def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> bool:
-    """A primary key is written anew only to get another order or encoding, and only under the lock."""
+    """Whether to rebuild an index. A primary index is rebuilt only for a new order or encoding, never concurrently."""
     if not index.primary:
         return True
     new = renewed(ddl, table, index)
@@ -174,13 +178,13 @@ def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> 
 
 
 async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
-    """Write the index anew, while nobody reads or writes the table. Raises: 23505."""
+    """Rebuild an index under an ACCESS EXCLUSIVE lock. Raises: 23505."""
     found = await locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
     if found is None:
         return
     table, old = found
     await refuse_in_use(ddl, table, "REINDEX TABLE")
-    with ddl.permitted():  # the owner of the database or schema may do it too
+    with ddl.permitted():  # the owner of the database or schema may also reindex
         if table.partitioning is not None:
             await renew_bounds(ddl, table)
             return
@@ -196,7 +200,7 @@ async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
 
 
 async def declare_twin(ddl: Ddl, one: IndexId, *, in_background: bool = False) -> IndexId | None:
-    """Add an index like the old one, in its first state; None if the old one is gone."""
+    """Add the twin of an index in the delete_only state. Returns None if the index was dropped."""
     found = await locked(ddl, one)
     if found is None:
         return None
@@ -222,7 +226,7 @@ async def declare_twin(ddl: Ddl, one: IndexId, *, in_background: bool = False) -
 
 
 async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
-    """Give the old index the entries of its twin. The twin keeps the old entries up while queries may read them."""
+    """Swap the entries of an index and its twin. The twin maintains the old entries while queries may read them."""
     found, built = await locked(ddl, one), await locked(ddl, twin_id)
     if found is None or built is None or built[1].state != "public":
         return

@@ -1,7 +1,8 @@
-"""The steps that bring stale keys and generated columns up to date beside writers (docs/internals/semantics.md).
+"""Updates stale index keys and generated columns without blocking writers (docs/internals/semantics.md).
 
-Each is a transaction of its own. A stale index is rebuilt by the steps of REINDEX CONCURRENTLY.
-Rows are only rewritten if one of them would change, because a rewrite ends the table's feeds and older snapshots.
+Stored values are stale if a function or encoding that produced them now gives different results. Each step here runs in
+its own transaction. A stale index is rebuilt with the steps of REINDEX CONCURRENTLY. A table is rewritten only if some
+row would change, because a rewrite invalidates its feeds and older snapshots.
 """
 
 from __future__ import annotations
@@ -31,25 +32,25 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.feeds.feed import Feed, changes
 
 type _Test = Callable[[bytes, Row], bool]
-"""A test of a stored key and its row."""
+"""A predicate over a stored key and its row."""
 
 
 def stale_columns(catalog: CatalogSnapshot, table: Table) -> list[Column]:
-    """The generated columns whose stored values may differ from today's results."""
+    """The generated columns whose stored values may differ from what the current release computes."""
     columns = table.columns if table.partitioning is None else ()
     return [column for column in columns if missed_changes(catalog, table, column, column.semantics)]
 
 
 def difference_test(ddl: Ddl, table: Table, column: Column) -> Callable[[Row], bool]:
-    """A function that is true of rows whose generated column differs from today's result, even as 1.0 from 1.00."""
+    """Return a predicate for rows whose generated column differs from its recomputed value, even as 1.0 vs. 1.00."""
     compute, encode, at = generator(ddl, table, column), row_codec(table).encode, stored_positions(table)[column.id]
     return lambda row: encode((*row[:at], compute(row), *row[at + 1 :])) != encode(row)
 
 
 async def recompute_columns(ddl: Ddl, known: Table) -> None:
-    """Give stale generated columns today's values, as SET EXPRESSION does. Raises: class 23 for a broken constraint."""
+    """Recompute stale generated columns, like SET EXPRESSION. Raises: class 23 for a constraint violation."""
     table = new = await ddl.lock(known, BESIDE_WRITERS)
-    await ddl.outlast_writers(table)  # later ones compute today's results
+    await ddl.outlast_writers(table)  # later writers compute current results
     columns = stale_columns(ddl.catalog, table)
     for column in columns:
         new = replace_column(new, replace(column, semantics=new_semantics(ddl, table, column)))
@@ -63,11 +64,11 @@ async def recompute_columns(ddl: Ddl, known: Table) -> None:
 
 
 async def renew_primary_key(ddl: Ddl, known: Table) -> None:
-    """Give the primary key today's encoding. Raises: 23505 if two rows would get the same key."""
+    """Convert the primary key to the current encoding. Raises: 23505 if two rows would get the same key."""
     table = await ddl.lock(known, BESIDE_WRITERS)
     new = replace_index(table, with_new_row_keys(ddl, table, table.indexes[0]))
     new_key = RowWriter(replace(new, indexes=new.indexes[:1])).row_key
-    # Only the stored key tells: the former encoding of citext inside a row or a range cannot be reproduced.
+    # Compare with the stored key: the old encoding of citext inside a row or range cannot be reproduced.
     if await _will_have_row(ddl, table, lambda key, row: key != new_key(row)):
         await rewrite_columns(ddl, table, new, {})
     else:
@@ -75,13 +76,13 @@ async def renew_primary_key(ddl: Ddl, known: Table) -> None:
 
 
 async def fill_and_exchange(ddl: Ddl, index: IndexId, twin: IndexId) -> None:
-    """Fill a twin and give the index its entries. No dump or backup sees a valid twin. Raises: 23505, 23P01."""
-    if await locked(ddl, index) is None:  # the twin must not keep enforcing a constraint that was dropped
+    """Backfill a twin and swap it in, so that no dump or backup sees a valid twin. Raises: 23505, 23P01."""
+    if await locked(ddl, index) is None:  # the twin must not keep enforcing a dropped constraint
         return
     await complete(ddl, twin)
     found = await locked(ddl, twin)
-    if found is not None and found[1].guarded:  # its entries admit conflicts
-        await ddl.outlast_writers(found[0])  # they may have checked their rows before the twin had the others
+    if found is not None and found[1].guarded:  # its entries do not prevent conflicts
+        await ddl.outlast_writers(found[0])  # they may have run their checks before the backfill
         await (verify_exclusion if found[1].exclusion else verify_distinct)(ddl, *found)
     await exchange(ddl, index, twin)
 
@@ -95,7 +96,7 @@ async def _has_row(ddl: Ddl, table: Table, test: _Test, reading: Transaction | N
 
 
 async def _will_have_row(ddl: Ddl, table: Table, test: _Test) -> bool:
-    """As `_has_row`, with the rows that are written meanwhile. If there is none, the table is locked exclusively."""
+    """Like `_has_row`, but includes concurrent writes. If it returns False, the table is now locked exclusively."""
     coordinator, decode = ddl.store.coordinator, row_codec(table).decode
     feed = await Feed.open(coordinator, IndexSpace(table, table.indexes[0]), ddl.ctx.execution.spill)
 

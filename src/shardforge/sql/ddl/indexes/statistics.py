@@ -1,6 +1,8 @@
-"""CREATE and ALTER STATISTICS.
+"""Implements CREATE STATISTICS and ALTER STATISTICS.
 
-Such objects are kept, shown and dumped. Plans do without them: the planner counts what it needs in the rows themselves.
+Statistics objects are stored, shown in the catalog and dumped, but the planner does not use them. It derives the
+estimates that it needs from the rows themselves.
+
 Source: PostgreSQL 15, src/backend/commands/statscmds.c.
 """
 
@@ -63,7 +65,7 @@ async def create_statistics(ddl: Ddl, node: Node) -> str:
 
 
 def _chosen_name(ddl: Ddl, table: Table, columns: Iterable[int], expressions: int) -> list[str]:
-    """Schema and name of statistics that were given none, as PostgreSQL 16 chooses them."""
+    """Choose the schema and name of an unnamed statistics object, as PostgreSQL 16 does."""
     names = {column.id: column.name for column in table.columns}
     labels = [names[column] for column in columns] + ["expr"] * expressions
     schema = schema_of(ddl, table)
@@ -89,7 +91,7 @@ async def _table(ddl: Ddl, node: Node) -> Table:
 
 
 def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[str]]:
-    """The columns and the expressions. Raises: 42703, 42701, 0A000, 54011."""
+    """Validate the items and split them into column ids and expression texts. Raises: 42703, 42701, 0A000, 54011."""
     if len(items) > _COLUMNS_MAX:
         raise QueryError(f"cannot have more than {_COLUMNS_MAX} columns in statistics", "54011")
     columns: list[int] = []
@@ -164,16 +166,16 @@ async def set_target(ddl: Ddl, node: Node) -> str:
     return "ALTER STATISTICS"
 
 
-# ---- with their tables ---------------------------------------------------------------------------
+# ---- propagating table changes -------------------------------------------------------------------
 
 
 def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator[ExtendedStatistics]:
-    """The extended statistics of some tables, in the order in which they were made."""
+    """Yield the statistics objects of the given tables in creation order."""
     yield from sorted((found for oid in set(tables) for found in catalog.objects.of_table(oid)), key=lambda one: one.id)
 
 
 async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
-    """Write expressions over `old`'s columns as they are over `new`'s."""
+    """Rewrite the expressions of a table's statistics objects after its columns changed from `old` to `new`."""
     for found in statistics_of(ddl.catalog, (new.id,)):
         renamed = (expressions.rewritten(ddl, old, new, text) for text in found.expressions)
         texts = tuple(expressions.counted(ddl, new, expressions.retyped(ddl, old, new, text))[0] for text in renamed)
@@ -182,7 +184,7 @@ async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
 
 
 async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
-    """Remove those that a column of the table goes into."""
+    """Drop the statistics objects that use a column."""
     for found in statistics_of(ddl.catalog, (table.id,)):
         used = {*found.columns}
         for text in found.expressions:
@@ -193,7 +195,7 @@ async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bool) -> None:
-    """LIKE ... INCLUDING STATISTICS."""
+    """Copy the statistics objects of `source`, for LIKE ... INCLUDING STATISTICS."""
     names = {column.id: column.name for column in source.columns}
     schema = schema_of(ddl, table)
     for found in list(statistics_of(ddl.catalog, (source.id,))):

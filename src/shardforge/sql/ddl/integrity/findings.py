@@ -1,4 +1,4 @@
-"""The results of checking one constraint or index."""
+"""Collects and formats the results of checking a constraint or index."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ log = logging.getLogger("shardforge.catalog")
 
 
 class Finding(msgspec.Struct):
-    """Something that is broken, that could not be checked, or that is skipped because it need not hold."""
+    """A constraint or index that is violated, could not be checked, or was skipped because it need not hold."""
 
     state: State
     database: str
@@ -42,11 +42,11 @@ class Finding(msgspec.Struct):
     problem: str
     count: int = 0
     keys: list[str] = []
-    """The first few of `count` violations."""
+    """Descriptions of the first few of the `count` violations."""
 
 
 class Subject:
-    """One constraint or index of a table. It adds its findings to a list."""
+    """A constraint or index that is being checked. It appends its findings to a shared list."""
 
     def __init__(self, ddl: Ddl, findings: list[Finding], table: Table, kind: str, name: str) -> None:
         self.ddl = ddl
@@ -55,7 +55,7 @@ class Subject:
         self._names = ddl.catalog.database.name, schema_of(ddl, table).name, table.name, kind, name
         self._findings = findings
         self._broken: dict[str, Finding] = {}
-        self._viewer = Viewer(None, ddl.ctx.execution.eval)  # only an operator reads the findings
+        self._viewer = Viewer(None, ddl.ctx.execution.eval)  # unrestricted: only operators see findings
 
     def broken(self, problem: str, describe: Callable[..., str], *arguments: Any) -> None:
         """Count a violation. `describe` is called only for the first few."""
@@ -73,12 +73,12 @@ class Subject:
 
     @contextmanager
     def checking(self) -> Iterator[None]:
-        """Report an error as a finding, so that the other checks go on."""
+        """Turn an error into a finding, so that the other checks continue."""
         try:
             yield
-        except Exception as error:  # damaged bytes can make a decoder raise anything
+        except Exception as error:  # corrupt data can make a decoder raise anything
             if not isinstance(error, DatabaseError):
-                log.exception("a check of table %d has ended on an internal error", self.table.id)
+                log.exception("integrity check of table %d failed with an internal error", self.table.id)
             self.has_failed = True
             self.note("unchecked", reason_of(error if isinstance(error, DatabaseError) else internal_error(error)))
 
@@ -96,7 +96,7 @@ class Subject:
         return shortened(self._viewer.index_key(self.table, index, values))
 
     def row(self, key: bytes, row: Row) -> str:
-        """Name a row so that a WHERE clause can find it: by its primary key, or else by its ctid."""
+        """Identify a row in a form usable in a WHERE clause: by its primary key, or else by its ctid."""
         attnums = [part.column_id for part in self.table.indexes[0].columns]
         if ROWID_COLUMN not in attnums:
             return f"row {self.columns(row, attnums)}"
@@ -104,22 +104,22 @@ class Subject:
         return f"row ctid='{output_function(oids.TID, self._viewer.context.settings)(tid)}'"
 
     def fetch(self, key: bytes) -> Row | None:
-        """Read a row again, for a description."""
+        """Read a row by its key, in order to describe it."""
         stored = wait_here(self.ddl.transaction.get(key))
         return None if stored is None else row_codec(self.table).decode(stored)
 
     def scanned(self, key: bytes) -> Row:
-        """Read a row again that a scan has returned."""
+        """Like `fetch`, for a row that a scan returned and that therefore exists."""
         row = self.fetch(key)
         assert row is not None, "the snapshot is still that of the scan"
         return row
 
 
 def reason_of(error: DatabaseError) -> str:
-    """The problem of an unchecked finding."""
+    """Format an error as the `problem` of an unchecked finding."""
     return f"{shortened(error.message)} ({error.sqlstate})"
 
 
 def shortened(text: str) -> str:
-    """Cut a text that may have a value of any size."""
+    """Truncate text that may contain an arbitrarily large value."""
     return text if len(text) <= KEY_CHARACTERS_MAX else text[:KEY_CHARACTERS_MAX] + "..."

@@ -1,6 +1,6 @@
-"""Checks a foreign key by sorting the keys of the referring and of the referenced rows together.
+"""Checks a foreign key by sorting the keys of the referencing and the referenced rows together.
 
-All partitions of both sides share one sort, so each is read once.
+All partitions of both tables share one sort, so each is read only once.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ type Pick = Callable[[Row], Sequence[Any]]
 
 
 def own_keys(catalog: CatalogSnapshot, table: Table) -> list[ForeignKey]:
-    """The foreign keys of a table, without those that it has as a partition of another."""
+    """The foreign keys of a table, excluding those inherited from its partitioned parent."""
     above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
     inherited = () if above is None else [key.oid for key in above.foreign_keys]
     return [key for key in table.foreign_keys if key.parent not in inherited]
 
 
 async def check_foreign_key(ddl: Ddl, findings: list[Finding], table: Table, key: ForeignKey) -> None:
-    """Find the orphans of a table, or of its partitions."""
+    """Find the rows of a table, or of its partitions, whose referenced row is missing."""
     sources: list[tuple[Subject, ForeignKey]] = []
     for leaf, own in _leaves(ddl.catalog, table, key):
         subject = Subject(ddl, findings, leaf, "foreign key", own.name)
@@ -52,7 +52,7 @@ async def check_foreign_key(ddl: Ddl, findings: list[Finding], table: Table, key
         for number, (subject, own) in enumerate(sources):
             await sorter.add(_children(subject, own, number, keys))
         parent = None
-        for item in sorter.ordered():  # a parent comes right before its children
+        for item in sorter.ordered():  # a referenced key sorts right before the rows referencing it
             if len(item) == 1:
                 parent = item[0]
             elif item[0] != parent:

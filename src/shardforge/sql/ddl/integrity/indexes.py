@@ -1,4 +1,4 @@
-"""Compares the stored entries of an index with those that its writer makes of the rows."""
+"""Compares the stored entries of an index with the entries computed from the table's rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.sql.execute.entries import EntryReader
 
 
 async def check_index(subject: Subject, index: Index) -> None:
-    """Find missing, stray and wrong entries. They are sorted only if the checksums of the two sides differ."""
+    """Find missing, stray and wrong entries. The entries are sorted only if the two sides' checksums differ."""
     writer = index_writer(subject.ddl, subject.table, index)
     if await _checksum(_stored(subject, writer)) == await _checksum(_expected(subject, writer)):
         return
@@ -27,7 +27,7 @@ async def check_index(subject: Subject, index: Index) -> None:
                 subject.broken("missing entries", keyed_row, subject, writer, first)
             elif (expected := next(items, None)) is None:
                 subject.broken("stray entries", _stray, subject, writer, key, first)
-            # Several rows with one entry are duplicates, which the check of the unique key reports.
+            # Rows that share an entry are duplicates, which the unique key check reports.
             elif expected[1] != first and all(row_key != first for _, row_key, _ in items):
                 subject.broken("wrong entries", keyed_row, subject, writer, expected[1])
 
@@ -47,7 +47,7 @@ def _expected(subject: Subject, writer: IndexWriter) -> Batches:
 
 
 async def _checksum(batches: Batches) -> int:
-    """Sum the 64-bit hashes of entries, which does not depend on their order."""
+    """An order-independent checksum: the sum of the entries' 64-bit hashes."""
     total = 0
     async with aclosing(batches):
         async for items in batches:
@@ -56,14 +56,14 @@ async def _checksum(batches: Batches) -> int:
 
 
 def keyed_row(subject: Subject, writer: IndexWriter, row_key: bytes) -> str:
-    """Describe a row with its values in an index."""
+    """Describe a row together with its index key values."""
     row = subject.scanned(row_key)
     values = writer.values(row, subject.ddl.ctx.execution)
     return f"{subject.index_key(writer.index, values)} in {subject.row(row_key, row)}"
 
 
 def _stray(subject: Subject, writer: IndexWriter, key: bytes, row_key: bytes) -> str:
-    """Describe an entry by its values, or by its bytes where they cannot be read back."""
+    """Describe an entry by its values, or by its bytes if they cannot be decoded."""
     attnums = [attnum for attnum, _ in writer.space.told() if attnum > 0]
     if len(attnums) == len(writer.index.columns):
         [values] = EntryReader(subject.table, writer.index, attnums).rows([(key, row_key)])

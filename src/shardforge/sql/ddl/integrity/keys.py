@@ -27,7 +27,7 @@ from shardforge.sql.types import oids
 
 
 async def check_primary(subject: Subject, index: Index) -> None:
-    """Check that each row lies under its own key. If so, no two rows can have the same one."""
+    """Check that each row is stored under the key computed from its values, which also proves uniqueness."""
     ddl, table = subject.ddl, subject.table
     writer = RowWriter(replace(table, indexes=(index,)))
     is_proven = set(table.sharding.shard_key) <= set(writer.key_columns)
@@ -42,7 +42,7 @@ async def check_primary(subject: Subject, index: Index) -> None:
 
 
 async def check_unique(subject: Subject, index: Index) -> None:
-    """Count the rows whose key an earlier row has too."""
+    """Count the rows that duplicate the key of an earlier row."""
     ddl, context = subject.ddl, subject.ddl.ctx.execution
     writer = index_writer(ddl, unsharded(subject.table), replace(index, unique=True))
 
@@ -59,7 +59,7 @@ async def check_unique(subject: Subject, index: Index) -> None:
 
 
 async def check_exclusion(subject: Subject, index: Index) -> None:
-    """Count rows without which the constraint would hold. Each is compared with the earlier ones that reach it."""
+    """Count rows whose removal would satisfy the constraint. Each is compared with earlier rows that may overlap it."""
     ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
     writer = index_writer(ddl, table, index)
     comparison, sweep = Comparison(writer), _Sweep(index, context)
@@ -81,14 +81,17 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
             other = next((one for one in each(earlier) if comparison.exclude(one[1], values, context)), None)
             if other is not None:
                 subject.broken("conflicts", _pair, subject, writer, other[0], key)
-            elif not earlier or earlier[-1][1] != values:  # under <>, one row stands for all that equal it
+            elif not earlier or earlier[-1][1] != values:  # for <>, one row represents all equal rows
                 earlier.append((key, values, size_of(values)))
                 account.release()
                 account.hold_bytes(sum([size for _, _, size in earlier]))
 
 
 class _Sweep:
-    """Orders rows by their first column of shapes, or of ranges under &&. Without one, each row reaches all others."""
+    """Sweep-line order for an exclusion check, on the first column that is geometric or is a range under &&.
+
+    Without such a column, every row has to be compared with all others in its group.
+    """
 
     def __init__(self, index: Index, context: Any) -> None:
         self._context = context.eval
@@ -104,14 +107,14 @@ class _Sweep:
                 break
 
     def start(self, values: Sequence[Any]) -> bytes:
-        """Encode the left end of a row."""
+        """Encode the lower end of a row's extent as a sort key."""
         if self._place is None:
             return b""
         value = values[self._place]
         return self._encode([value if self._extent is None else self._extent(value)[0]])
 
     def reaches(self, earlier: Row, later: Row) -> bool:
-        """Whether a row may conflict with a later one, or with any behind that."""
+        """Whether the `earlier` row can conflict with `later` or with any row that sorts after it."""
         if self._place is None:
             return True
         one, other = earlier[self._place], later[self._place]

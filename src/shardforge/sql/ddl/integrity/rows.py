@@ -1,4 +1,4 @@
-"""Checks what one row decides, in one scan: NOT NULL, generated columns, CHECK, domains and partition bounds."""
+"""Checks single-row constraints in one scan: NOT NULL, generated columns, CHECK, domains and partition bounds."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ class _Rule(NamedTuple):
     validated: bool = True
     enforced: bool = True
     defined_by: Table | None = None
-    """The table above a partition whose key it evaluates."""
+    """For a partition bound, the ancestor whose partition key the rule evaluates."""
 
 
 async def check_rows(ddl: Ddl, findings: list[Finding], table: Table) -> None:
-    """Test each row by all rules. A rule that raises an error is reported, and the others go on.
+    """Test every row against all rules. If a rule raises an error, it is reported and the others continue.
 
-    Each runs as the owner of the table that defines it, and sees no setting that another rule has changed.
+    Each rule runs as the owner of the table that defines it, isolated from settings that other rules change.
     """
     tests: list[tuple[Subject, Table, Test]] = []
     for rule in _rules(ddl, table):
@@ -71,7 +71,7 @@ def _rules(ddl: Ddl, table: Table) -> Iterator[_Rule]:
             yield _Rule("column", column.name, partial(_generated, column))
     for check in table.checks:
         yield _Rule("check", check.name, partial(_check, check.expression), check.validated, check.enforced)
-    if table.query is None:  # an outer join may give a materialized view NULL in any domain
+    if table.query is None:  # outer joins can put NULL in any domain column of a materialized view
         ids = {column.id: tree.ColumnId(column.id) for column in table.columns}
         for attnum, value in ChangePlanner(ddl.catalog).domains(table, ids):
             yield _Rule("column", column_of(table, attnum).name, partial(_domain, value))
@@ -107,7 +107,7 @@ def _domain(value: tree.Expression, subject: Subject) -> Test:
         try:
             cast(row)
         except QueryError as error:
-            if error.sqlstate not in ("23502", "23514") or error.context:  # a function's message may differ by row
+            if error.sqlstate not in ("23502", "23514") or error.context:  # a function's message may vary by row
                 raise
             return error.message
         return ""
@@ -116,7 +116,7 @@ def _domain(value: tree.Expression, subject: Subject) -> Test:
 
 
 def _with_valid_checks(subject: Subject, node: Any) -> tree.DomainCast | None:
-    """Take the checks that are NOT VALID out of a cast to a domain."""
+    """Remove the NOT VALID constraints from a cast to a domain."""
     catalog = subject.ddl.catalog
     if not isinstance(node, tree.DomainCast) or (domain := catalog.domain_by_id(node.domain)) is None:
         return None

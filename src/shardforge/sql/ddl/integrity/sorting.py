@@ -1,4 +1,4 @@
-"""Scans of a table at the check's snapshot, and the sort that brings equal keys together in bounded memory."""
+"""Scans tables at the check's snapshot, and sorts the results in bounded memory to group equal keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 
 type Item = tuple[Any, ...]
-"""The bytes by which it is sorted, and then anything."""
+"""A sort key (bytes) followed by any payload."""
 type Batches = AsyncGenerator[list[Item]]
 
 _FIRST: Final = itemgetter(0)
@@ -27,12 +27,12 @@ _BATCH_ITEMS: Final = 1024
 
 
 def unsharded(table: Table) -> Table:
-    """The table with keys that depend on their values alone, so that equal values under two shard keys meet."""
+    """Return the table with keys that omit the shard key, so that equal values in different shards compare equal."""
     return replace(table, sharding=Sharding("range"))
 
 
 async def items_of(ddl: Ddl, table: Table, make: Callable[[bytes, Row], Iterable[Item]]) -> Batches:
-    """Give the items that `make` returns for each row and its key."""
+    """Scan the table and yield, in batches, the items that `make` returns for each key and row."""
     items: list[Item] = []
     async with aclosing(scan_rows(ddl, table, ddl.transaction)) as chunks:
         async for chunk in chunks:
@@ -46,7 +46,7 @@ async def items_of(ddl: Ddl, table: Table, make: Callable[[bytes, Row], Iterable
 
 
 class Sorter:
-    """A stable sort of items. What exceeds `sql.work_memory` goes to a file."""
+    """A stable sort of items that spills to disk beyond `sql.work_memory`."""
 
     def __init__(self, ddl: Ddl) -> None:
         self._account: Account = ddl.ctx.execution.account()
@@ -59,18 +59,18 @@ class Sorter:
         self._account.close()
 
     async def add(self, batches: Batches) -> None:
-        """Take all items of a scan."""
+        """Add all items of a scan."""
         async with aclosing(batches):
             async for items in batches:
                 self._sort.add(items, self._account)
 
     def ordered(self) -> Iterator[Item]:
-        """Give all items in their order, and equal ones as they were added."""
+        """Yield all items in key order. Equal keys stay in insertion order."""
         self._sort.finish(self._account)
         for items in self._sort.ordered():
             yield from each(items)
             yield_point()
 
     def groups(self) -> Iterator[tuple[bytes, Iterator[Item]]]:
-        """Give each key with its items."""
+        """Yield each key with its items."""
         return groupby(self.ordered(), _FIRST)

@@ -18,7 +18,7 @@ from shardforge.sql.stored.staleness import is_stale
 
 
 def tables_involved(catalog: CatalogSnapshot, oid: int) -> list[Table]:
-    """A table, and then the others whose rows or definitions its check reads. It is empty if the table is gone."""
+    """A table followed by the other tables that its check reads. Empty if the table has been dropped."""
     found: dict[int, Table] = {}
     table = above = catalog.table_by_id(oid)
     while above is not None:
@@ -36,7 +36,7 @@ async def check_table(ddl: Ddl, table: Table) -> list[Finding]:
     for key in own_keys(ddl.catalog, table):
         with Subject(ddl, findings, table, "foreign key", key.name).checking():
             await check_foreign_key(ddl, findings, table, key)
-    if table.partitioning is not None:  # its partitions have the rows, and all its other constraints
+    if table.partitioning is not None:  # rows and all other constraints are checked in its partitions
         return findings
     with Subject(ddl, findings, table, "table", table.name).checking():
         await check_rows(ddl, findings, table)
@@ -44,9 +44,9 @@ async def check_table(ddl: Ddl, table: Table) -> list[Finding]:
         for kind, check in _checks_of(index):
             subject = Subject(ddl, findings, table, kind, index.name or table.name)
             if index.state != "public":
-                subject.note("skipped", "it is being built or dropped, or its build has failed")
+                subject.note("skipped", "it is being built or dropped, or its build failed")
             elif not index.is_usable:
-                subject.note("unchecked", "this node lacks the library ICU that has made its keys (0A000)")
+                subject.note("unchecked", "this node lacks the ICU library that produced its keys (0A000)")
             elif is_stale(ddl.catalog, table, index):
                 subject.note(
                     "unchecked", "it is stale, because a function's results have changed, and awaits its rebuild"

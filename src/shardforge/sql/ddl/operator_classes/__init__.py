@@ -1,5 +1,5 @@
-"""The operator classes and families of users.
+"""Implements user-defined operator classes and operator families.
 
-`statements` makes and changes them, and `members` reads their operators and functions.
-`hash_keys` is their one use: the key of PARTITION BY HASH.
+`statements` creates and alters them, and `members` parses their operators and functions. Their only use is in the key
+of PARTITION BY HASH, which `hash_keys` implements.
 """

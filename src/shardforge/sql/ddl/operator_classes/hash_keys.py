@@ -1,6 +1,7 @@
-"""A user's operator class in PARTITION BY HASH.
+"""Supports user-defined operator classes in the key of PARTITION BY HASH.
 
-The key keeps the class's function, which places its rows. So that function cannot leave the family before the table.
+The partition key records the class's hash function, which assigns rows to partitions. The function therefore cannot be
+removed from its family while the table exists.
 """
 
 from __future__ import annotations
@@ -20,29 +21,29 @@ from shardforge.sql.types.registry import format_type
 
 
 def hash_slot(own: OperatorClass) -> tuple[str, int, int, int]:
-    """Where a family has the function that hashes a class's values with a seed."""
+    """The slot in which a family holds the seeded hash function for a class's type."""
     return "function", 2, own.type_oid, own.type_oid
 
 
 async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> PartitionColumn:
-    """A part of a partition key with that class. Raises: 42804, 42P17, 0A000."""
+    """Validate an operator class and attach it to a partition key column. Raises: 42804, 42P17, 0A000."""
     what = f'operator class "{own.name}"'
     if not accepts(own.type_oid, column.type_oid):
         raise QueryError(f"{what} does not accept data type {format_type(column.type_oid)}", "42804")
     await ddl.lock_type(own, TableLockMode.ACCESS_SHARE)
     family = ddl.catalog.objects.get(own.family)
-    assert isinstance(family, OperatorFamily), "a class goes with its family"
+    assert isinstance(family, OperatorFamily), "a class is dropped with its family"
     family = await ddl.lock_type(family, TableLockMode.ACCESS_SHARE)
     targets = {member.slot: member.target for member in family.members}
     function, equality = targets.get(hash_slot(own)), targets.get(("operator", 1, own.type_oid, own.type_oid))
     if function is None:
         lack = f"is missing support function 2 for type {format_type(own.type_oid)}"
         raise QueryError(f"{what} of access method hash {lack}", "42P17")
-    if equality is not None and not _is_usual_equality(ddl, equality):  # a unique index might not hold
-        raise unsupported(f"partitioning by {what}, which has an equality of its own,")
+    if equality is not None and not _is_usual_equality(ddl, equality):  # uniqueness might not be enforced
+        raise unsupported(f"partitioning by {what}, which has its own equality operator,")
     known = ddl.catalog.routines.get(function)
     row = pgdata.proc_by_oid(function) or (None if known is None else known.row)
-    assert row is not None, "a member goes with its function"
+    assert row is not None, "a member is dropped with its function"
     if row.proretset or not accepts(row.proargtypes[0], own.type_oid) or row.proargtypes[1] != oids.INT8:
         raise QueryError(f"support function 2 of {what} must hash a value of its type with a bigint seed", "42P17")
     if pgdata.proc_by_oid(function) and not is_implemented(row):
@@ -53,7 +54,7 @@ async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> Pa
 
 
 def _is_usual_equality(ddl: Ddl, operator: int) -> bool:
-    """Whether an operator is a built-in `=`, or another name for one."""
+    """Whether an operator is a built-in `=` or an alias of one."""
     if (row := pgdata.operator_by_oid(operator)) is not None:
         return row.oprname == "="
     functions = {known.routine.id for known, own in ddl.catalog.routines.operators() if own.oid == operator}

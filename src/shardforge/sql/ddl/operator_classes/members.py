@@ -1,4 +1,4 @@
-"""Reads and checks the OPERATOR and FUNCTION items of an operator class or family.
+"""Parses and validates the OPERATOR and FUNCTION items of an operator class or family.
 
 Source: PostgreSQL 15, section 38.16 and ALTER OPERATOR FAMILY.
 """
@@ -23,12 +23,12 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 KINDS: Final = {1: "operator", 2: "function", 3: "storage"}
-"""By the parser's `itemtype`."""
+"""Item kinds, by the parser's `itemtype`."""
 _ANY_NUMBER: Final = 32767
 
 
 class Method(NamedTuple):
-    """The highest numbers of an access method's members, and the number of its function for options."""
+    """An access method's highest operator and function numbers, and the number of its options function."""
 
     operators: int
     functions: int
@@ -47,7 +47,7 @@ METHODS: Final = {
 
 
 class _Signature(NamedTuple):
-    """What a support function takes and returns. `operands` are the arguments that have the types which it is for."""
+    """The required signature of a support function. `operands` lists the arguments that have the indexed types."""
 
     name: str
     arguments: int
@@ -67,7 +67,7 @@ _COUNTS: Final = {1: "one argument", 2: "two arguments", 5: "five arguments"}
 
 
 def member_type(ddl: Ddl, node: Node) -> int:
-    """A type that a class or member is for. Raises: 0A000 for a domain."""
+    """Resolve the data type of a class or member. Raises: 0A000 for a domain."""
     written = type_name(ddl, node)
     if written.domain:
         raise unsupported("an operator class or family for a domain")
@@ -75,7 +75,7 @@ def member_type(ddl: Ddl, node: Node) -> int:
 
 
 def written_types(ddl: Ddl, item: Node) -> tuple[int, ...]:
-    """The left and the right type behind an item's number, or none. Raises: 42601."""
+    """The (left, right) types written after an item's number, or () if there are none. Raises: 42601."""
     types = [member_type(ddl, one["TypeName"]) for one in item.get("class_args", [])]
     if len(types) > 2:
         raise QueryError("one or two argument types must be specified", "42601")
@@ -83,7 +83,7 @@ def written_types(ddl: Ddl, item: Node) -> tuple[int, ...]:
 
 
 def number_of(method: str, item: Node) -> int:
-    """Raises: 42P17 for a number that the access method has not."""
+    """Return an item's number. Raises: 42P17 if it is out of range for the access method."""
     kind, number = KINDS[item["itemtype"]], int(item.get("number", 0))
     highest = METHODS[method].operators if kind == "operator" else METHODS[method].functions
     if not 1 <= number <= highest:
@@ -92,7 +92,7 @@ def number_of(method: str, item: Node) -> int:
 
 
 async def read_members(ddl: Ddl, method: str, items: Sequence[Node], class_type: int = 0) -> list[FamilyMember]:
-    """New members, whose targets nobody can drop meanwhile. `class_type` stands for types that are not written."""
+    """Build new members and lock their operators and functions against DROP. `class_type` replaces omitted types."""
     members: list[FamilyMember] = []
     for item in items:
         kind = KINDS[item["itemtype"]]
@@ -124,7 +124,7 @@ async def _operator(ddl: Ddl, method: str, item: Node, class_type: int) -> Famil
     elif row.oprresult != oids.BOOL:
         raise QueryError("index search operators must return boolean", "42P17")
     await ddl.keep([("routine", row.oprcode)])  # DROP OPERATOR locks the function
-    row = _operator_named(ddl, strings(item["name"]["objname"]), left, right)  # and may just have ended
+    row = _operator_named(ddl, strings(item["name"]["objname"]), left, right)  # it may have just been dropped
     return FamilyMember(await ddl.new_oid(), "operator", number, left, right, row.oid, sort_family)
 
 
@@ -162,7 +162,7 @@ def _check_signature(wanted: _Signature, row: pgdata.ProcRow, types: tuple[int, 
 
 
 def _places(ddl: Ddl, names: list[str]) -> Iterator[tuple[int, frozenset[str]]]:
-    """The schemas in which a name is sought, each with the sources of its built-in functions and operators."""
+    """Yield the schemas to search for a name, each with the sources of its built-in functions and operators."""
     catalog, path, (written, _) = ddl.catalog, ddl.search_path, split_name(ddl, names)
     on_path = map(catalog.schema_by_name, path if "pg_catalog" in path else ("pg_catalog", *path))
     for schema in filter(None, on_path) if written is None else [catalog.schema_for_lookup(written, path)]:

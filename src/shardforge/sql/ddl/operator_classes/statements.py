@@ -1,7 +1,8 @@
-"""CREATE OPERATOR CLASS, CREATE OPERATOR FAMILY, and ALTER OPERATOR FAMILY ... ADD or DROP.
+"""Implements CREATE OPERATOR CLASS, CREATE OPERATOR FAMILY and ALTER OPERATOR FAMILY ... ADD or DROP.
 
-Invariant: whoever changes a family's members or adds a class to it holds the family's lock.
-Source: PostgreSQL 15, the pages of these commands.
+Invariant: a transaction that changes a family's members or adds a class to it holds the family's lock.
+
+Source: PostgreSQL 15, the reference pages of these commands.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ async def create_family(ddl: Ddl, node: Node) -> str:
 
 
 async def create_class(ddl: Ddl, node: Node) -> str:
-    """CREATE OPERATOR CLASS. Without FAMILY, it joins the family of its own name, which is made if it is missing."""
+    """Execute CREATE OPERATOR CLASS. Without FAMILY, it joins the family of the same name, creating it if needed."""
     schema, name = creation_place(ddl, strings(node["opclassname"]))
     method, type_oid = _method(ddl, node, "create an operator class"), member_type(ddl, node["datatype"])
     if method not in ("btree", "hash"):
@@ -81,7 +82,7 @@ async def alter_family(ddl: Ddl, node: Node) -> str:
 
 
 def _method(ddl: Ddl, node: Node, action: str) -> str:
-    """The access method of a statement that only a superuser may run. Raises: 42704, 42501, 0A000."""
+    """Require a superuser and return the statement's access method. Raises: 42704, 42501, 0A000."""
     method: str = node["amname"]
     require_method(ddl.catalog, method)
     if ddl.ctx.access is not None:
@@ -101,7 +102,7 @@ def _shown(kind: str, number: int, left: int, right: int) -> str:
 
 
 def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list[OperatorClass]) -> OperatorFamily:
-    """A family with more members. A class needs the operators and the first function that are for its type alone."""
+    """Add members to a family. A class depends on the operators and function 1 that take its type on both sides."""
     members = list(family.members)
     for member in new:
         if any(other.slot == member.slot for other in family.members):
@@ -113,7 +114,7 @@ def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list
 
 
 def _without_member(ddl: Ddl, family: OperatorFamily, item: Node) -> OperatorFamily:
-    """Raises: 42704, and 2BP01 if a class or a table needs the member."""
+    """Remove a member from a family. Raises: 42704; 2BP01 if a class or a table depends on it."""
     number, (left, right) = number_of(family.method, item), written_types(ddl, item)
     slot = KINDS[item["itemtype"]], number, left, right
     member = next((one for one in family.members if one.slot == slot), None)

@@ -1,4 +1,4 @@
-"""Access lists, changed by GRANT and REVOKE: who gave what to whom, and what depends on it.
+"""Applies GRANT and REVOKE to access control lists (ACLs), including revokes that cascade to dependent grants.
 
 Source: PostgreSQL 15, src/backend/utils/adt/acl.c (aclupdate, recursive_revoke, aclnewowner).
 """
@@ -18,7 +18,7 @@ Grants = tuple[Grant, ...]
 
 
 class Change(NamedTuple):
-    """The change that a GRANT or REVOKE asks for."""
+    """The grantees and options of a GRANT or REVOKE."""
 
     grantees: Sequence[int]
     adds: bool
@@ -28,7 +28,7 @@ class Change(NamedTuple):
 
 
 def changed(grants: Grants, change: Change, rights: Iterable[str], grantor: int, owner: int) -> Grants:
-    """The list after a GRANT or REVOKE by `grantor`. Raises: 2BP01 for what was granted on by who loses it."""
+    """Return the ACL after a GRANT or REVOKE by `grantor`. Raises: 2BP01 for dependent grants without CASCADE."""
     letters = set(rights)
     for grantee in change.grantees:
         if change.adds:
@@ -39,7 +39,7 @@ def changed(grants: Grants, change: Change, rights: Iterable[str], grantor: int,
 
 
 def _put(grants: Grants, item: Grant) -> Grants:
-    """The list with an item in the place of that of the same two roles."""
+    """Insert an item, replacing any with the same grantee and grantor. Items without privileges are removed."""
     kept = [item if (g.grantee, g.grantor) == (item.grantee, item.grantor) else g for g in grants]
     if item not in kept:
         kept.append(item)
@@ -72,7 +72,7 @@ def _removed(grants: Grants, grantee: int, letters: set[str], grantor: int, owne
 
 
 def with_owner(grants: Grants, old: int, new: int) -> Grants:
-    """The list of an object that gets another owner, who takes the old one's place in it."""
+    """Return the ACL with the old owner replaced by the new one, as both grantee and grantor."""
     made: Grants = ()
     for grant in grants:
         grantee, grantor = (new if role == old else role for role in (grant.grantee, grant.grantor))
@@ -83,7 +83,7 @@ def with_owner(grants: Grants, old: int, new: int) -> Grants:
 
 
 def without_role(grants: Grants, role: int, owner: int) -> Grants:
-    """The list without what a role has and gave."""
+    """Return the ACL without the privileges that a role holds or has granted."""
     for grant in grants:
         if role in (grant.grantee, grant.grantor) and role != owner:
             change = Change((grant.grantee,), adds=False, cascade=True)

@@ -1,6 +1,7 @@
-"""GRANT and REVOKE of privileges on objects and columns.
+"""Implements GRANT and REVOKE of privileges on objects and columns.
 
-Who may do everything, or is the owner, grants in the owner's name; others grant what they have WITH GRANT OPTION.
+Superusers and owners grant on behalf of the owner. Other roles can grant only what they hold WITH GRANT OPTION.
+
 Source: PostgreSQL 15, src/backend/catalog/aclchk.c (ExecuteGrantStmt, restrict_and_check_grant).
 """
 
@@ -51,7 +52,7 @@ KINDS: Final = {
     "OBJECT_DOMAIN": "T",
 }
 _OPEN_TO_ALL: Final = {"OBJECT_TABLE": "r", "OBJECT_FUNCTION": "X", "OBJECT_ROUTINE": "X"}
-"""The right that PUBLIC has on the built-in objects of each kind."""
+"""The privilege that PUBLIC has on the built-in objects of each kind."""
 _WORDS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "d": "database", "T": "type"}
 
 
@@ -61,7 +62,7 @@ async def grant(ddl: Ddl, node: Node) -> str:
     kind = KINDS.get(node["objtype"])
     if node["objtype"] == "OBJECT_LARGEOBJECT":
         from shardforge.sql.ddl.privileges.large_objects import (
-            grant_on_large_objects,  # which reads grantees as this does
+            grant_on_large_objects,  # circular: it uses this module to parse grantees
         )
 
         await grant_on_large_objects(ddl, node)
@@ -88,7 +89,7 @@ async def grant(ddl: Ddl, node: Node) -> str:
 
 
 def _refuse_for_catalogs(node: Node, change: Change, whole: str, columns: Mapping[str, str]) -> None:
-    """Raises: 0A000 for a REVOKE that would have to close all catalog tables or built-in functions of a schema."""
+    """Raise 0A000 for a REVOKE from PUBLIC on all catalog tables or built-in functions of a system schema."""
     if node.get("targtype") != "ACL_TARGET_ALL_IN_SCHEMA" or change.adds or change.option or 0 not in change.grantees:
         return
     right = _OPEN_TO_ALL.get(node["objtype"])
@@ -101,9 +102,9 @@ def _refuse_for_catalogs(node: Node, change: Change, whole: str, columns: Mappin
 
 
 async def _change_functions(ddl: Ddl, known: Extension, oids: set[int], change: Change, letters: str) -> None:
-    """Change the access lists of some functions of a built-in extension."""
+    """Change the ACLs of the given functions of a built-in extension."""
     if change.adds and not change.option and ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
-        return  # no list can be stored yet, so everybody has the right
+        return  # ACLs cannot be stored yet, so every role already has the privilege
     extension = await ddl.lock_type(known, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     functions = (one for one in functions_of(extension) if one.id in oids)
     made = with_functions(extension, (_changed(ddl, one, change, letters, {}) for one in functions))
@@ -113,14 +114,14 @@ async def _change_functions(ddl: Ddl, known: Extension, oids: set[int], change: 
 
 
 def _fixed(node: Node, tag: str) -> str:
-    """Languages, which everybody may use; there are no other objects of such kinds."""
+    """Accept GRANT ON LANGUAGE as a no-op, since every role may use languages. Other such kinds are unsupported."""
     if node["objtype"] == "OBJECT_LANGUAGE" and node.get("is_grant"):
         return tag
     raise unsupported(f"{tag} ON {sql_words(node['objtype']).replace('SERVER', 'FOREIGN SERVER')}")
 
 
 def change_of(ddl: Ddl, node: Node) -> Change:
-    """To whom, and how. Raises: 42704, 0LP01."""
+    """Parse the grantees and options of a GRANT or REVOKE. Raises: 42704, 0LP01."""
     grantees = [item["RoleSpec"] for item in node["grantees"]]
     roles = [0 if spec["roletype"] == "ROLESPEC_PUBLIC" else ddl.role(spec).id for spec in grantees]
     adds, option = bool(node.get("is_grant")), bool(node.get("grant_option"))
@@ -130,14 +131,14 @@ def change_of(ddl: Ddl, node: Node) -> Change:
 
 
 def all_privileges(ddl: Ddl, kind: str, change: Change, owner: int) -> str:
-    """The letters of ALL PRIVILEGES. The owner's REVOKE takes MAINTAIN also where the catalog does not show it."""
+    """The letters of ALL PRIVILEGES. An owner's REVOKE includes MAINTAIN even in versions that hide it."""
     as_owner = ddl.ctx.access is None or owner in ddl.ctx.access.roles
     known = ddl.catalog.database.postgresql_version >= MAINTAIN_SINCE
     return all_rights(kind) if known or (as_owner and not change.adds) else OWNER_RIGHTS[kind]
 
 
 def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
-    """(letters for the whole object, letters by column). "" and {}: ALL PRIVILEGES. Raises: 0LP01."""
+    """Return (letters for the whole object, letters by column). Both are empty for ALL PRIVILEGES. Raises: 0LP01."""
     whole, columns = "", dict[str, str]()
     for item in node.get("privileges", []):
         part = item["AccessPriv"]
@@ -158,11 +159,11 @@ def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
     return whole, columns
 
 
-# ---- the objects ---------------------------------------------------------------------------------
+# ---- resolving the targets -----------------------------------------------------------------------
 
 
 def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
-    """The objects that the statement names. Raises what there is to say of one that is missing."""
+    """Resolve the objects that the statement names. Raises the appropriate error for a missing one."""
     kind = node["objtype"]
     if node.get("targtype") == "ACL_TARGET_ALL_IN_SCHEMA":
         for name in strings(node["objects"]):
@@ -185,7 +186,7 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
 
 
 def _routine(ddl: Ddl, target: Node, kind: str) -> Routine:
-    """A routine of a user, or a function of a built-in extension. Raises: 42725, 0A000 for one of PostgreSQL."""
+    """Resolve a user's routine or a built-in extension's function. Raises: 42725; 0A000 for a core function."""
     try:
         return altered_routine(ddl, target, kind, "GRANT or REVOKE on")
     except QueryError as error:
@@ -235,11 +236,11 @@ def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
     return [routine for routine in routines if routine.kind in kinds]
 
 
-# ---- one object ----------------------------------------------------------------------------------
+# ---- changing one object -------------------------------------------------------------------------
 
 
 async def _locked(ddl: Ddl, found: Securable) -> Securable:
-    """The object as of now, with no other DDL on it until this transaction ends."""
+    """Lock an object against other DDL until the transaction ends, and return its latest descriptor."""
     mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
     if isinstance(found, (Table, View, Sequence)):
         return await ddl.lock(found, mode)
@@ -251,7 +252,7 @@ async def _locked(ddl: Ddl, found: Securable) -> Securable:
 def _changed[Secured: Securable](
     ddl: Ddl, found: Secured, change: Change, whole: str, columns: Mapping[str, str]
 ) -> Secured:
-    """The object with its new rights; itself if they are the same."""
+    """Return the object with its new privileges, or the same instance if they are unchanged."""
     letters = whole or ("" if columns else all_privileges(ddl, kind_of(found), change, found.owner))
     if isinstance(found, Sequence) and set(letters) - set(OWNER_RIGHTS["S"]):
         ddl.ctx.notice(
@@ -279,7 +280,10 @@ def _changed[Secured: Securable](
 def _change_columns(
     ddl: Ddl, found: Table | View, change: Change, whole: tuple[str, int], columns: Mapping[str, str]
 ) -> Table | View:
-    """The relation with other rights on columns. `whole`: what is revoked on all, in whose name."""
+    """Apply the change to a relation's column ACLs.
+
+    `whole` is the (privileges, grantor) of the table-level change. A table-level REVOKE also applies to every column.
+    """
     by_name = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
     if isinstance(found, Table):
         by_name["tableoid"] = TABLE_OID
@@ -288,7 +292,7 @@ def _change_columns(
         wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
     for name, letters in columns.items():
         if name not in by_name and name in SYSTEM_COLUMNS and isinstance(found, Table):
-            raise unsupported(f'a privilege on system column "{name}"')  # these are made of the other columns
+            raise unsupported(f'a privilege on system column "{name}"')  # they are derived from other columns
         if name not in by_name:
             raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
         wanted[by_name[name]] = wanted.get(by_name[name], "") + letters
@@ -309,7 +313,7 @@ def _change_columns(
 def _grantor(
     ddl: Ddl, found: Securable, grants: tuple[Grant, ...], letters: str, change: Change
 ) -> tuple[int, set[str]]:
-    """(in whose name it is done, the rights that may be). Raises: 42501."""
+    """Choose the grantor, and return it with the requested privileges that it may grant. Raises: 42501."""
     access = ddl.ctx.access
     if access is None or access.owns(found):
         return found.owner, set(letters)

@@ -1,6 +1,8 @@
-"""GRANT, REVOKE, ALTER ... OWNER TO and COMMENT for large objects, and what becomes of those of a role.
+"""Implements GRANT, REVOKE, ALTER ... OWNER TO, COMMENT, REASSIGN OWNED and DROP OWNED for large objects.
 
-Owner and rights are in the object's row. Comments are few, and so are kept with the descriptor of the table.
+A large object's owner and ACL are stored in its row of the metadata table. Comments are rare, so they are stored in
+that table's descriptor.
+
 Source: PostgreSQL 15, src/backend/catalog/{aclchk,pg_largeobject}.c.
 """
 
@@ -26,12 +28,12 @@ _LETTERS: Final = {"select": "r", "update": "w"}
 
 
 def _oid(node: Node) -> int:
-    """The number of an object: large ones are no integers for the grammar."""
+    """Read a large object's oid. The grammar parses large numbers as Float nodes."""
     return int(node["Float"]["fval"]) if "Float" in node else int(node["Integer"].get("ival", 0))
 
 
 async def _locked(ddl: Ddl, oid: int) -> tuple[LargeObjectStore, LargeObject]:
-    """Raises: 42704."""
+    """Lock a large object's metadata row and return it with its store. Raises: 42704."""
     tables = tables_of(ddl.catalog)
     if tables is None:
         raise missing(oid)
@@ -77,7 +79,7 @@ async def own_large_object(ddl: Ddl, node: Node, owner: int) -> None:
 
 
 async def large_objects_of(ddl: Ddl, catalog: CatalogSnapshot, roles: Collection[int]) -> list[LargeObject]:
-    """The large objects of a database that roles own, or were granted something on."""
+    """The large objects of a database that any of the roles owns or has privileges on."""
     tables = tables_of(catalog)
     found: list[LargeObject] = []
     if tables is not None:
@@ -87,14 +89,14 @@ async def large_objects_of(ddl: Ddl, catalog: CatalogSnapshot, roles: Collection
 
 
 async def reassign_large_objects(ddl: Ddl, roles: Collection[int], owner: int) -> None:
-    """Another owner for those of some roles."""
+    """Transfer the large objects of the given roles to `owner`."""
     for found in await large_objects_of(ddl, ddl.catalog, roles):
         if found.owner in roles:
             await own_large_object(ddl, {"Integer": {"ival": found.oid}}, owner)
 
 
 async def drop_large_objects(ddl: Ddl, roles: Collection[int]) -> None:
-    """Remove those of some roles, and the roles' rights on others."""
+    """Drop the large objects that the roles own, and revoke the roles' privileges on all others."""
     for known in await large_objects_of(ddl, ddl.catalog, roles):
         store, found = await _locked(ddl, known.oid)
         if found.owner in roles:
@@ -126,7 +128,7 @@ async def _put_comment(ddl: Ddl, store: LargeObjectStore, oid: int, text: str | 
 
 
 async def remove_large_object_comment(ctx: DdlContext, oid: int) -> None:
-    """The object has gone."""
+    """Remove the comment of a large object that has been deleted."""
     tables = tables_of(ctx.catalog)
     if tables is not None:
         await _put_comment(Ddl(ctx), LargeObjectStore(tables), oid, None)

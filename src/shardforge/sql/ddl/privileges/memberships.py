@@ -1,8 +1,11 @@
-"""GRANT and REVOKE of roles, with the options ADMIN, INHERIT and SET.
+"""Implements GRANT and REVOKE of role memberships, with the options ADMIN, INHERIT and SET.
 
-Dumps of PostgreSQL 16 may grant one role twice to a member, by two grantors and with other options. GRANTED BY keeps
-such grants apart. A statement without it means all of them, so a REVOKE leaves no right behind.
-The exception is the bare ADMIN of a role's creator, who may join the role and leave it again without losing that.
+A PostgreSQL 16 dump may grant the same role to a member twice, from two grantors and with different options. GRANTED BY
+distinguishes such grants. A statement without it applies to all of them, so a REVOKE leaves no privileges behind.
+
+The exception is the ADMIN-only grant that a role's creator receives. The creator can join and leave the role without
+losing that grant.
+
 Source: PostgreSQL 18, src/backend/commands/user.c (GrantRole, AddRoleMems, DelRoleMems).
 """
 
@@ -26,17 +29,17 @@ _FIELDS: Final = {"admin": "admin", "inherit": "inherit", "set": "may_set"}
 
 
 class MembershipChange(NamedTuple):
-    """The change that a GRANT or REVOKE of a role asks for."""
+    """The options of a GRANT or REVOKE of a role."""
 
     adds: bool
     options: Mapping[str, bool] = {}
-    """New values for fields of `Membership`. A REVOKE without any ends the membership."""
+    """New values for fields of `Membership`. A REVOKE without options removes the membership."""
     grantor: str = ""
     administrator: str = ""
-    """The user, if it acts only by its ADMIN option."""
+    """The current user, if only its ADMIN option authorizes the statement."""
 
     def means(self, grant: Membership) -> bool:
-        """Whether the statement is about this grant."""
+        """Whether the statement applies to this grant."""
         is_bare_admin = grant.admin and grant.inherit is False and not grant.may_set
         if is_bare_admin and self.administrator not in ("", grant.grantor):
             return False
@@ -66,15 +69,15 @@ def _options(node: Node) -> dict[str, bool]:
 
 
 def _grantor(ddl: Ddl, spec: Node | None) -> str:
-    """The role need not exist, because dumps name the first superuser of their own cluster."""
+    """The role named by GRANTED BY. It need not exist, because dumps name their own cluster's bootstrap superuser."""
     if spec is None:
         return ""
     return str(spec["rolename"]) if spec["roletype"] == "ROLESPEC_CSTRING" else ddl.role(spec).name
 
 
 async def change_members(ddl: Ddl, group: Role, members: list[Node], change: MembershipChange) -> None:
-    """Let roles into a group, change their options, or take them out. Raises: 0LP01."""
-    if change.adds and members:  # or two transactions could close a circle together
+    """Add members to a role, change their options, or remove them. Raises: 0LP01."""
+    if change.adds and members:  # otherwise two transactions could jointly create a cycle
         group = await ddl.hold(group, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     if not manages_all(ddl):
         change = change._replace(administrator=ddl.ctx.user)
@@ -96,7 +99,7 @@ async def change_members(ddl: Ddl, group: Role, members: list[Node], change: Mem
 
 
 async def admit_creator(ddl: Ddl, role: Role) -> None:
-    """Give ADMIN on a new role to a creator that needs it, and also what `createrole_self_grant` names."""
+    """Grant ADMIN on a new role to its creator if needed, plus the options in `createrole_self_grant`."""
     creator = limited_manager(ddl)
     if creator is None:
         return
@@ -108,7 +111,7 @@ async def admit_creator(ddl: Ddl, role: Role) -> None:
 
 
 def _changed(grants: list[Membership], new: Membership, change: MembershipChange) -> list[Membership]:
-    """The grants after a statement. A GRANT that means none of them adds `new`."""
+    """Return the grants after a statement. A GRANT that matches none of them adds `new`."""
     if not change.adds and not change.options:
         return [grant for grant in grants if not change.means(grant)]
     if change.adds and not any(map(change.means, grants)):
@@ -117,7 +120,7 @@ def _changed(grants: list[Membership], new: Membership, change: MembershipChange
 
 
 def with_grants(member: Role, group: int, grants: Sequence[Membership]) -> Role:
-    """The member with other grants of one role. Grants that PostgreSQL 15 could make are stored as they always were."""
+    """Replace a member's grants of one role. Grants that PostgreSQL 15 can express use the original stored form."""
     groups = tuple(oid for oid in member.member_of if oid != group)
     admins = tuple(oid for oid in member.admin_of if oid != group)
     others = tuple(grant for grant in member.memberships if grant.role != group)
@@ -131,7 +134,7 @@ def with_grants(member: Role, group: int, grants: Sequence[Membership]) -> Role:
 
 
 def with_fixed_inheritance(member: Role) -> Role:
-    """The member with memberships that no longer follow its attribute INHERIT."""
+    """Record INHERIT in each of a member's grants, so that they no longer follow its role attribute."""
     grants = [grant for group in member.member_of for grant in grants_to(member, group)]
     fixed = [replace(grant, inherit=member.inherit) if grant.inherit is None else grant for grant in grants]
     return replace(member, memberships=tuple(fixed))

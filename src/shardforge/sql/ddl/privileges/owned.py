@@ -1,4 +1,4 @@
-"""The objects and grants of roles: REASSIGN OWNED, DROP OWNED, and ALTER DEFAULT PRIVILEGES for future objects.
+"""Implements REASSIGN OWNED, DROP OWNED and ALTER DEFAULT PRIVILEGES, and finds what depends on a role.
 
 Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefaultPrivilegesStmt).
 """
@@ -35,7 +35,7 @@ _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "sche
 
 
 def objects_of(catalog: CatalogSnapshot, roles: Collection[int]) -> Iterator[Securable | Extension | NamedObject]:
-    """Everything in a database that may name one of the roles, and the database."""
+    """Yield every object in a database that may reference one of the roles, including the database itself."""
     yield from catalog.referring(roles, _roles_in)
     yield from catalog.routines_referring(roles, _roles_in_routine)
     yield from catalog.types_referring(roles, _roles_in_type)
@@ -46,7 +46,7 @@ def objects_of(catalog: CatalogSnapshot, roles: Collection[int]) -> Iterator[Sec
 
 
 def _roles_in(found: Securable) -> set[int]:
-    """The owner, the roles in the access lists, and those of policies."""
+    """The roles that an object references: its owner, those in its ACLs, and those in its policies."""
     lists = [found.acl or (), *(found.column_acls.values() if isinstance(found, (Table, View)) else ())]
     roles = {role for grant in chain.from_iterable(lists) for role in (grant.grantee, grant.grantor)}
     return roles.union(
@@ -59,7 +59,7 @@ def _roles_in_routine(known: Known) -> set[int]:
 
 
 def _roles_in_type(found: UserType) -> set[int]:
-    """Types have an index of their own, and the function is the key of an index."""
+    """A separate function, because the catalog caches one reverse index per function and types need their own."""
     return _roles_in(found)
 
 
@@ -75,7 +75,7 @@ def _has_rights(found: Securable | Extension | NamedObject, role: int) -> bool:
 
 
 async def dependents(ddl: Ddl, role: Role) -> list[str]:
-    """The dependents that keep a role from being dropped, as PostgreSQL tells it."""
+    """Describe the objects that prevent dropping a role, in PostgreSQL's wording."""
     found = []
     for database in ddl.store.databases():
         here = database.id == ddl.database_id
@@ -125,7 +125,7 @@ def _members(ddl: Ddl, node: Node, verb: str) -> list[Role]:
 
 
 async def reassign_owned(ddl: Ddl, node: Node) -> str:
-    """REASSIGN OWNED BY ... TO: another owner for everything in this database."""
+    """Execute REASSIGN OWNED, which transfers all of the roles' objects in this database."""
     roles, new = {role.id for role in _members(ddl, node, "reassign")}, ddl.role(node["newrole"])
     if ddl.ctx.access is not None and new.id not in ddl.ctx.access.roles:
         raise QueryError("permission denied to reassign objects", "42501")
@@ -141,7 +141,7 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
 
 
 async def drop_owned(ddl: Ddl, node: Node) -> str:
-    """DROP OWNED BY: what the roles own in this database, and what was granted to them."""
+    """Execute DROP OWNED, which drops the roles' objects in this database and revokes their privileges."""
     roles = {role.id for role in _members(ddl, node, "drop")}
     plan = DropPlan()
     for found in list(objects_of(ddl.catalog, roles)):
@@ -161,9 +161,9 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             plan.schemas[found.id] = found
     for known, operator in ddl.catalog.routines.operators():
         if operator.owner in roles:
-            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # a new user of it locks its function
+            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that uses it locks its function
             plan.parts[operator.oid, 0] = describe_operator(ddl.catalog, operator, ddl.search_path)
-    await leave_operators(ddl, roles, None)  # first, for they depend on their functions
+    await leave_operators(ddl, roles, None)  # first, because they depend on their functions
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
@@ -183,7 +183,7 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
 
 
 def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
-    """An object without the rights of these roles, and without the policies for them."""
+    """Remove the given roles from an object's ACLs and policies."""
     for role in roles:
         if found.acl is not None:
             before = spelled_out(found.acl, version)
@@ -199,7 +199,7 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
 
 
 def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
-    """The policies for other roles. One for nobody else goes: without roles it would be for everybody."""
+    """Remove the roles from a table's policies. A policy left without roles is dropped, or it would apply to all."""
     for policy in table.policies:
         left = tuple(role for role in policy.roles if role not in roles)
         if left or not policy.roles:
@@ -210,7 +210,7 @@ def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
 
 
 def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> DefaultPrivileges | None:
-    """Default privileges that give nothing to some roles; None where nothing is left to keep."""
+    """Remove the roles from a default privileges entry. Returns None if the entry is no longer needed."""
     acl = tuple(grant for grant in entry.acl if grant.grantee not in roles)
     usual = () if entry.schema else defaults(entry.kind, entry.role)
     return None if entry.role in roles or set(acl) == set(usual) else replace(entry, acl=acl)

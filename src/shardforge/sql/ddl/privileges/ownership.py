@@ -1,8 +1,9 @@
-"""The rights to create, change and drop objects, and the rights that a new object begins with.
+"""Checks the privileges needed to create, change and drop objects, and assigns new objects their initial ACL.
 
-Every change of a descriptor passes `check`. Statements with rules of their own (GRANT, DROP, TRUNCATE, CREATE TRIGGER)
-check what they name first, and write with `Ddl.permitted`.
-Source: PostgreSQL 15, src/backend/catalog/aclchk.c; the pages of the SQL commands.
+Every descriptor change goes through `check`. Statements with their own rules (GRANT, DROP, TRUNCATE, CREATE TRIGGER)
+first check the objects that they name, and then write under `Ddl.permitted`.
+
+Source: PostgreSQL 15, src/backend/catalog/aclchk.c; the reference pages of the SQL commands.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ InSchema = Table | View | Sequence | Routine | UserType | NamedObject
 
 
 def check(access: Access, old: Descriptor | None, new: Descriptor | None) -> None:
-    """Raises: 42501 unless the role may make this of an object; None: there is none."""
+    """Raise 42501 unless the role may change `old` into `new`. `old` is None for CREATE, and `new` for DROP."""
     if isinstance(old or new, Role):
-        return  # `roles` knows
+        return  # checked in `roles`
     if old is None:
-        assert new is not None, "one of the two is there"
+        assert new is not None, "old and new cannot both be None"
         _check_created(access, new)
     elif new is None:
         check_dropped(access, old)
@@ -54,7 +55,7 @@ def _check_created(access: Access, new: Descriptor) -> None:
             raise QueryError("permission denied to create database", "42501")
     elif isinstance(new, Schema):
         if new.database_id != database.id:
-            return  # a new database's
+            return  # it belongs to a database being created
         if new.temporary_session:
             if "T" not in rights_of(database, access.roles):
                 message = f'permission denied to create temporary tables in database "{database.name}"'
@@ -68,14 +69,14 @@ def _check_created(access: Access, new: Descriptor) -> None:
 
 
 def check_place(access: Access, catalog: CatalogSnapshot, schema_id: int) -> None:
-    """Raises: 42501 unless the role may create in a schema."""
+    """Raise 42501 unless the role may create objects in a schema."""
     schema = catalog.schema_by_id(schema_id)
     if schema is not None and not schema.temporary_session:
         access.require(schema, "C")
 
 
 def check_becomes(access: Access, owner: int) -> None:
-    """Raises: 42501 unless the role may SET ROLE to the one that it makes an owner."""
+    """Raise 42501 unless the current role may SET ROLE to the intended owner."""
     role = access.catalog.role_by_id(owner)
     if role is None or not may_become(access.catalog, access.role, role):
         need = "able to SET ROLE" if access.catalog.database.postgresql_version >= OPTIONS_SINCE else "member of role"
@@ -83,7 +84,7 @@ def check_becomes(access: Access, owner: int) -> None:
 
 
 def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
-    """Raises: 42501 unless the role may give an object to another, who could have created it in its schema."""
+    """Raise 42501 unless the role may transfer an object to `owner`, who needs CREATE on the object's schema."""
     check_becomes(access, owner)
     theirs = access_of(access.catalog, access.catalog.role_by_id(owner))
     if theirs is not None:
@@ -102,7 +103,7 @@ def check_dropped(access: Access, old: Descriptor) -> None:
 
 
 def require_owner(access: Access, found: Descriptor) -> None:
-    """Raises: 42501 unless an object is the role's."""
+    """Raise 42501 unless the role owns the object."""
     if isinstance(found, Extension):
         if found.owner not in access.roles:
             raise QueryError(f"must be owner of extension {found.name}", "42501")
@@ -111,7 +112,7 @@ def require_owner(access: Access, found: Descriptor) -> None:
 
 
 def _is_noted(old: Descriptor, new: Descriptor) -> bool:
-    """Whether all that changes is what a table knows of others."""
+    """Whether only a table's list of referencing tables changed, which does not require ownership."""
     if not isinstance(old, Table) or not isinstance(new, Table):
         return False
     noted = replace(new, version=old.version, referenced_by=old.referenced_by)
@@ -132,7 +133,7 @@ def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
 
 
 def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descriptor) -> Descriptor:
-    """A descriptor with the access list that it gets: a new object's by default privileges, or its new owner's."""
+    """Fill in a descriptor's ACL: from default privileges for a new object, or adjusted for a new owner."""
     if isinstance(new, Extension) and isinstance(old, Extension) and old.owner != new.owner:
         acls = {oid: with_owner(acl, old.owner, new.owner) for oid, acl in new.function_acls.items()}
         return replace(new, function_acls=acls)
@@ -140,7 +141,7 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
         return new
     if old is None:
         return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
-    if new.acl is None and old.acl is not None:  # a statement writes its new object again, from its own copy
+    if new.acl is None and old.acl is not None:  # the statement rewrote its new object from a copy without the ACL
         new = replace(new, acl=old.acl)
     if old.owner == new.owner:
         return new

@@ -1,7 +1,8 @@
-"""CREATE, ALTER and DROP POLICY, and ENABLE and FORCE ROW LEVEL SECURITY.
+"""Implements CREATE, ALTER and DROP POLICY, and ENABLE and FORCE ROW LEVEL SECURITY.
 
-The condition of a policy is kept as the query of a view is: `SELECT 1 FROM its_table WHERE condition`, with names
-resolved. So it goes on meaning the same when what it names is renamed.
+A policy's condition is stored like a view's query, as `SELECT 1 FROM its_table WHERE condition` with its names
+resolved. It therefore keeps its meaning when the objects that it references are renamed.
+
 Source: PostgreSQL 15, src/backend/commands/policy.c.
 """
 
@@ -119,7 +120,7 @@ async def switch_row_security(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 def check_no_policy(table: Table, column_id: int, name: str, tables: list[Table]) -> None:
-    """Raises: 0A000 where a policy names a column that is to get another type."""
+    """Raise 0A000 if a policy references a column whose type is being changed."""
     for other in tables:
         for policy, place in queries_of(other):
             query: View = getattr(policy, place)
@@ -146,7 +147,7 @@ def _named(table: Table, name: str) -> Policy:
 
 
 def _roles(ddl: Ddl, nodes: list[Node]) -> tuple[int, ...]:
-    """Their oids; none: everybody."""
+    """Resolve a policy's roles to oids. An empty result means PUBLIC."""
     specs = [item["RoleSpec"] for item in nodes]
     if any(spec["roletype"] == "ROLESPEC_PUBLIC" for spec in specs):
         if len(specs) > 1:

@@ -1,8 +1,10 @@
-"""What a role with CREATEROLE may do to other roles.
+"""Checks what a role with CREATEROLE may do to other roles.
 
-In PostgreSQL 15 it manages all but superusers. From 16 on it needs the ADMIN option of each, and hands out only the
-attributes that it has. Roles belong to the cluster and versions to databases, so the role itself records which
-meaning it got. Otherwise it would gain rights by connecting to another database.
+In PostgreSQL 15, such a role manages all roles except superusers. From version 16, it needs the ADMIN option on each
+role and can grant only the attributes that it has itself. Roles are cluster-wide but the PostgreSQL version is set per
+database, so each role records which semantics it was given. Otherwise it could gain privileges by connecting to another
+database.
+
 Source: PostgreSQL 15 and 18, src/backend/commands/user.c.
 """
 
@@ -32,13 +34,13 @@ _ONLY_BY_HOLDERS: Final = {
 
 
 def limited_manager(ddl: Ddl) -> Role | None:
-    """The current user, if it is no superuser and has the CREATEROLE of PostgreSQL 16."""
+    """The current user, if it is not a superuser and has CREATEROLE with PostgreSQL 16 semantics."""
     access = ddl.ctx.access
     return access.role if access is not None and access.role.needs_admin_option else None
 
 
 def manages_all(ddl: Ddl) -> bool:
-    """Whether the current user needs no ADMIN option."""
+    """Whether the current user can manage roles without the ADMIN option."""
     access = ddl.ctx.access
     return access is None or (access.role.create_role and not access.role.needs_admin_option)
 
@@ -55,7 +57,7 @@ def check_manager(ddl: Ddl, role: Role, verb: str, refusal: str = "permission de
 
 
 def check_giver(ddl: Ddl, group: Role) -> None:
-    """Raises: 42501 unless the user may let others into a role, and take them out."""
+    """Raise 42501 unless the user may add members to a role and remove them."""
     access = ddl.ctx.access
     if access is None:
         return
@@ -66,7 +68,7 @@ def check_giver(ddl: Ddl, group: Role) -> None:
 
 
 def check_attributes(ddl: Ddl, fields: Mapping[str, Any], *, creates: bool) -> None:
-    """Raises: 42501 for an attribute that the user may not give or take away."""
+    """Raise 42501 for an attribute that the user may not set or clear."""
     manager = limited_manager(ddl)
     if manager is not None:
         for name, word in _ONLY_BY_HOLDERS.items():
@@ -79,7 +81,7 @@ def check_attributes(ddl: Ddl, fields: Mapping[str, Any], *, creates: bool) -> N
 
 
 def with_attributes(ddl: Ddl, role: Role, fields: Mapping[str, Any]) -> Role:
-    """The role with other attributes. CREATEROLE keeps the meaning with which it was given."""
+    """Return the role with the attributes applied. CREATEROLE keeps the semantics under which it was granted."""
     changed = replace(role, **fields)
     if changed.create_role == role.create_role:
         return changed

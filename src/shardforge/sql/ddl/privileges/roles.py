@@ -1,6 +1,8 @@
-"""CREATE, ALTER and DROP ROLE (USER, GROUP).
+"""Implements CREATE, ALTER and DROP ROLE, and their USER and GROUP forms.
 
-Passwords are kept only as SCRAM-SHA-256 verifiers. Source: PostgreSQL 15, src/backend/commands/user.c.
+Passwords are stored only as SCRAM-SHA-256 verifiers.
+
+Source: PostgreSQL 15, src/backend/commands/user.c.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _MD5_SECRET: Final = re.compile("md5[0-9a-f]{32}")
 
 
 def _changes(ddl: Ddl, options: list[Node]) -> tuple[dict[str, Any], dict[str, list[Node]]]:
-    """(descriptor fields, role lists) of the options of CREATE or ALTER ROLE."""
+    """Parse the options of CREATE or ALTER ROLE into (descriptor fields, role lists)."""
     fields: dict[str, Any] = {}
     lists: dict[str, list[Node]] = {}
     for name, arg in options_by_name(options).items():
@@ -135,7 +137,7 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
 
 
 def changeable(ddl: Ddl, role: Role) -> Role:
-    """Raises: 42939 for a role that every cluster has, 42501 for a superuser that another is to change."""
+    """Check that a role may be altered. Raises: 42939 if predefined; 42501 if only a superuser may alter it."""
     if role.id in PREDEFINED:
         message = 'Role names starting with "pg_" are reserved.'
         raise QueryError(f'role name "{role.name}" is reserved', "42939", detail=message)
@@ -145,7 +147,7 @@ def changeable(ddl: Ddl, role: Role) -> Role:
 
 
 async def drop_role(ddl: Ddl, node: Node) -> str:
-    """DROP ROLE. Raises: 2BP01 while the role owns something, or something is granted to it."""
+    """Execute DROP ROLE. Raises: 2BP01 if the role still owns objects or holds privileges."""
     if ddl.ctx.access is not None and not ddl.ctx.access.role.create_role:
         raise QueryError("permission denied to drop role", "42501")
     for spec in node["roles"]:
@@ -197,7 +199,10 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
 
 
 def _refuse_beside_stored_acls(ddl: Ddl) -> None:
-    """A stored aclitem has roles by name, so it would go on naming the old role, or a later one of that name."""
+    """Reject a rename if any column stores aclitem values.
+
+    These refer to roles by name, so they would keep the old name, which a later role could take.
+    """
     for database in ddl.store.databases():
         catalog = ddl.catalog if database.id == ddl.database_id else ddl.store.current(database.name)
         wanted = (oids.ACLITEM,)
@@ -214,7 +219,7 @@ def _stored_types(found: object) -> set[int]:
 
 
 def _field_types(found: UserType) -> set[int]:
-    """Types have an index of their own, and the function is the key of an index."""
+    """A separate function, because the catalog caches one reverse index per function and types need their own."""
     return _stored_types(found)
 
 

@@ -1,4 +1,4 @@
-"""The rights that a statement needs on the relations that it names, checked before it locks or rewrites anything.
+"""Checks a statement's privileges on the relations that it names, before it locks or rewrites anything.
 
 Source: PostgreSQL 15, src/backend/commands/{tablecmds,vacuum,trigger}.c.
 """
@@ -27,11 +27,11 @@ _OWNERS: Final = {
     "RenameStmt": "relation",
     "RuleStmt": "relation",
 }
-"""By statement, where the relation is whose owner alone may do it."""
+"""The statements that require ownership of a relation, each with the parse node field that names it."""
 
 
 def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
-    """Raises: 42501 unless the user may begin a statement."""
+    """Raise 42501 unless the user has the privileges needed to start a statement."""
     if name == "RenameStmt" and node["renameType"] == "OBJECT_SCHEMA":
         schema = ddl.catalog.schema_by_name(node["subname"])
         if schema is not None:
@@ -79,7 +79,7 @@ def _having(ddl: Ddl, access: Access, node: Node, rights: str) -> None:
 
 
 def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:
-    """The tables that the user may VACUUM or ANALYZE; a warning for each of the others."""
+    """Yield the tables that the user may VACUUM or ANALYZE, and send a warning for each of the others."""
     access = ddl.ctx.access
     for table in tables:
         if access is None or access.maintains(table) or access.owns(access.catalog.database):
@@ -92,6 +92,6 @@ def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:
 
 
 def may_reference(ddl: Ddl, target: Table, columns: tuple[int, ...]) -> None:
-    """Raises: 42501 unless the user may make a foreign key to these columns."""
+    """Raise 42501 unless the user may create a foreign key to these columns."""
     if ddl.ctx.access is not None:
         ddl.ctx.access.check((Need("r", target.id, "x", frozenset(columns)),))

@@ -1,1 +1,1 @@
-"""The DDL of publications, and the options that they share with subscriptions."""
+"""Implements publication DDL and handles the effects of other DDL on logical replication."""

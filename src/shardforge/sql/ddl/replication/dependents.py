@@ -1,4 +1,4 @@
-"""How publications and subscriptions follow the changes of other objects, and which changes they forbid."""
+"""Updates publications when the objects they reference change, and rejects changes that would break replication."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from shardforge.sql.ddl.context import Ddl
 
 
 def naming(ddl: Ddl, table: Table) -> Iterator[tuple[Publication, PublishedTable]]:
-    """The publications that name a table."""
+    """The publications that list a table explicitly, each with its entry."""
     for publication in publications(ddl.catalog):
         yield from ((publication, entry) for entry in publication.tables if entry.table == table.id)
 
 
 def naming_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
-    """The publications that have a column in a column list or a row filter."""
+    """The publications that use a column in a column list or a row filter."""
     return [found for found, entry in naming(ddl, table) if column.id in entry.columns + entry.condition_columns]
 
 
 async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int]) -> None:
-    """Take tables and schemas out of publications."""
+    """Remove the tables and schemas in `gone` from the given publications."""
     for found in among:
         if any(entry.table in gone for entry in found.tables) or any(entry.schema in gone for entry in found.schemas):
             locked = await ddl.lock_type(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
@@ -39,7 +39,7 @@ async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int
 
 
 async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
-    """Write row filters over `old`'s columns as they are over `new`'s."""
+    """Rewrite a table's row filters after its columns changed from `old` to `new`."""
     for found, entry in naming(ddl, new):
         text = entry.condition and expressions.rewritten(ddl, old, new, entry.condition)
         if text != entry.condition:
@@ -49,7 +49,7 @@ async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
 
 
 def check_not_filtered(ddl: Ddl, table: Table, column: Column) -> None:
-    """Raises: 0A000 if a row filter reads a column whose type is to change."""
+    """Raise 0A000 if a row filter reads a column whose type is being changed."""
     for found, entry in naming(ddl, table):
         if column.id in entry.condition_columns:
             detail = f'publication of table {table.name} in publication {found.name} depends on column "{column.name}"'
@@ -57,7 +57,7 @@ def check_not_filtered(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 def check_no_slots(objects: Iterable[NamedObject]) -> None:
-    """Raises: 55006 if a subscription would go without its slot, which would fill the source's disk."""
+    """Raise 55006 if dropping a subscription would orphan its slot, which would fill the source's disk."""
     for found in objects:
         if isinstance(found, Subscription) and found.slot is not None:
             message = f'subscription "{found.name}" has a replication slot at its source'

@@ -1,11 +1,12 @@
-"""Refuses the commit of a transaction whose changes a decoder would misreport.
+"""Rejects the commit of a transaction whose row changes logical decoding would report incorrectly.
 
-Versions do not record which statement wrote them, so a decoder sends all changes of a storage by one catalog. A
-transaction with DDL therefore records how each table was published when it was written. Its commit checks one rule:
-each publication sends those changes as it would have at that time, or not at all if it did not have the table.
+Row versions do not record which statement wrote them, so the decoder interprets all of a transaction's changes to one
+table storage with a single catalog snapshot. A transaction that runs DDL therefore records how each table was published
+at the time of each write. At commit, one rule is checked: every publication must send those changes exactly as it would
+have at that time, and must not send them if it did not include the table then.
 
-Two kinds of changes are exempt, because subscribers need them to stay equal. A table that the transaction has created
-is sent whole. A partition that is detached and attached again counts as never having left.
+There are two exemptions, which subscribers need in order to stay in sync. A table that the transaction created is sent
+in full. A partition that is detached and then reattached is treated as if it had never been detached.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ _HINT: Final = "Change the rows and the definitions in separate transactions."
 
 
 class Route(NamedTuple):
-    """How one catalog publishes a table."""
+    """How a table is published in one catalog snapshot."""
 
     storage: int
     schemas: dict[int, int]
-    """The schema of the table and of each ancestor, by their oids."""
+    """The schema of the table and of each of its ancestors, by table oid."""
     sending: dict[str, Published]
 
 
 class Publications:
-    """The publications of one catalog."""
+    """The publications of one catalog snapshot."""
 
     def __init__(self, catalog: CatalogSnapshot) -> None:
         self.catalog = catalog
@@ -50,58 +51,61 @@ class Publications:
         return Route(storage_number(table), {one.id: one.schema_id for one in lineage(catalog, table)}, sending)
 
     def of(self, oid: int) -> set[str]:
-        """Return the names of those that have a table."""
+        """Return the names of the publications that include a table."""
         route = self.route(oid)
         return set() if route is None else set(route.sending)
 
 
 class _Write(NamedTuple):
-    """Changes of a table's rows between two DDL statements."""
+    """Event: rows of a table were written between two DDL statements."""
 
     route: Route
     needs_steps: bool
-    """Whether the storage was one of `Transaction.journaled`."""
+    """Whether the decoder sees these changes only through the journal (`Transaction.journaled`)."""
 
 
 class Retirement(NamedTuple):
-    """A statement has taken a storage from its table. The route is the last one of that storage."""
+    """Event: a statement replaced or dropped a table's storage. `route` is how that storage was last published."""
 
     route: Route
     cause: Cause
 
 
 class Departure(NamedTuple):
-    """An unchanged table has left these publications, with an entry in the journal."""
+    """Event: a table without row changes left the publications in `names`, and the journal records that."""
 
     names: set[str]
     cause: Cause
 
 
 class _Names(NamedTuple):
-    """A statement has altered a table after a change of its rows."""
+    """Event: a statement altered a table after its rows were changed."""
 
     former: dict[int, str]
-    """The names under which its renamed columns are sent, by their numbers."""
+    """The names under which its renamed columns are sent, by column number."""
     are_ambiguous: bool
-    """Whether another column has one of these."""
+    """Whether another column now has one of these names."""
 
 
 _Event = _Write | Retirement | Departure | _Names
 
 
 class History:
-    """What a transaction has done to its published tables, in order."""
+    """The ordered list of events that a transaction has caused on its published tables."""
 
     def __init__(self) -> None:
         self.events: list[tuple[int, int, _Event]] = []
-        """Each has the number of catalog changes before it, and its table."""
+        """(number of preceding catalog changes, table oid, event) for each event."""
 
     def add(self, catalog: CatalogSnapshot, oid: int, event: _Event) -> None:
-        """Record an event. It lasts as long as the changes that have made this catalog."""
+        """Record an event. It is discarded if the changes that produced `catalog` are rolled back."""
         self.events.append((len(catalog.changes), oid, event))
 
     def add_definition(self, catalog: CatalogSnapshot, table: Table, renamed: dict[int, str]) -> None:
-        """Record a changed table's new definition. `renamed` has the former names of the columns that it renames."""
+        """Record the new definition of a table with changed rows.
+
+        `renamed` has the old names of its renamed columns.
+        """
         events = (event for _, oid, event in reversed(self.events) if oid == table.id and isinstance(event, _Names))
         if former := renamed | next((event.former for event in events), {}):
             names = [former.get(column.id, column.name) for column in sent_columns(table)]
@@ -109,7 +113,7 @@ class History:
 
 
 def history_until(transaction: Transaction, catalog: CatalogSnapshot) -> History:
-    """Return a transaction's history with its writes since its last DDL, which it has made under this catalog."""
+    """Return a transaction's history, after adding its writes since the last DDL, which ran under `catalog`."""
     history = transaction.publishing_history
     if not isinstance(history, History):
         history = transaction.publishing_history = History()
@@ -124,7 +128,7 @@ def history_until(transaction: Transaction, catalog: CatalogSnapshot) -> History
 
 
 def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog: CatalogSnapshot) -> None:
-    """Raises: 0A000 if a publication would send other changes than those that were made under it."""
+    """Raise 0A000 if a publication would not send the changes as it would have when they were made."""
     by_table: dict[int, list[_Event]] = {}
     for _, oid, event in each(history_until(transaction, catalog).events):
         by_table.setdefault(oid, []).append(event)
@@ -136,8 +140,8 @@ def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog:
     for oid, events in each(list(by_table.items())):
         first, final = before.route(oid), after.route(oid)
         if not alters_publication and final is not None and altered.isdisjoint(final.schemas):
-            continue  # any difference is another transaction's doing
-        for name in after.coverages | before.coverages:  # a consumer of a dropped one still gets this commit
+            continue  # any difference was caused by another transaction
+        for name in after.coverages | before.coverages:  # a dropped one's consumers still receive this commit
             if _is_misreported(name, events, first, final, committed):
                 table = catalog.table_by_id(oid) or committed.table_by_id(oid)
                 which = f'table "{table.name}"' if table else "a dropped table"
@@ -148,7 +152,7 @@ def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog:
 def _is_misreported(
     name: str, events: Collection[_Event], first: Route | None, final: Route | None, committed: CatalogSnapshot
 ) -> bool:
-    """Whether a publication would misreport a table, whose routes before and after the transaction are given."""
+    """Whether a publication would misreport a table, given its routes before and after the transaction."""
     retirements = [event for event in events if isinstance(event, Retirement)]
     last_routes = {route.storage: route for route in [*(one.route for one in retirements), final] if route}
     initial = first.sending.get(name) if first else None
@@ -158,7 +162,7 @@ def _is_misreported(
     home = first.schemas if first and final and first.schemas == final.schemas else None
     is_via_root = initial is not None and home is not None and initial.shown.id != next(iter(home))
     if is_via_root and any(one.cause is Cause.TRUNCATE and one.route.schemas != home for one in retirements):
-        return True  # no message empties a part of the root
+        return True  # the protocol cannot truncate just one partition of the root
     followed = first.storage if first and initial and not _has_departed(name, events, final) else None
     for write in (event for event in events if isinstance(event, _Write)):
         then = write.route
@@ -169,7 +173,7 @@ def _is_misreported(
         sent = last_routes.get(then.storage, then).sending.get(name)
         if then.storage == followed:
             sent = sent or initial
-        elif not then.sending and (write.needs_steps or not is_away):  # an unpublished table has no steps
+        elif not then.sending and (write.needs_steps or not is_away):  # no steps are journaled for it
             sent = None
         if not (_is_sent_alike(wanted, sent, committed) if wanted and sent else wanted is sent):
             return True
@@ -177,14 +181,14 @@ def _is_misreported(
 
 
 def _has_departed(name: str, events: Iterable[_Event], final: Route | None) -> bool:
-    """Whether the journal makes a decoder skip the versions of a table."""
+    """Whether a journal entry makes the decoder skip the table's row versions."""
     is_back = final is not None and name in final.sending
     departures = (event for event in events if isinstance(event, Departure) and name in event.names)
     return any(one.cause is Cause.UNPUBLISH or not is_back for one in departures)
 
 
 def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -> bool:
-    """Whether the same rows and values go to the same table and columns."""
+    """Whether both settings send the same rows and values to the same table and columns."""
     if old.shown.id != new.shown.id or (set(old.publication.actions) ^ set(new.publication.actions)) - {"truncate"}:
         return False
     is_same_entry = old.listed and new.listed and old.listed.oid == new.listed.oid  # RENAME COLUMN rewrites a filter
@@ -193,7 +197,7 @@ def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -
     known = committed.table_by_id(old.shown.id)
     if known is None:
         return True
-    # Added and dropped columns do no harm. An unknown name stops a subscriber, but a reused one corrupts its rows.
+    # Added and dropped columns are harmless. An unknown name stops a subscriber, but a reused one corrupts its rows.
     kept = set.intersection(*({column.id for column in sent_columns(one)} for one in (known, old.shown, new.shown)))
     before, after = _column_names(old), _column_names(new)
     owners = {name: attnum for attnum, name in before.items()}

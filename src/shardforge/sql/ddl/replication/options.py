@@ -1,4 +1,7 @@
-"""The options in WITH ( ... ) of publications and subscriptions. Source: PostgreSQL 15, commands/define.c."""
+"""Parses the WITH (...) options of publications and subscriptions.
+
+Source: PostgreSQL 15, commands/define.c.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,10 @@ from shardforge.sql.ddl.names import strings
 
 
 class Options:
-    """The options of one statement, as texts."""
+    """The options of one statement, as strings."""
 
     def __init__(self, items: Iterable[Node], known: Collection[str], kind: str) -> None:
-        """Raises: 42601 for one that is not known, or comes twice."""
+        """Raises: 42601 for an unknown or duplicate option."""
         self._given: dict[str, str | None] = {}
         for item in items:
             name = item["DefElem"]["defname"]
@@ -28,14 +31,14 @@ class Options:
         return name in self._given
 
     def text(self, name: str, default: str = "") -> str:
-        """Raises: 42601 for an option without a value."""
+        """Return a string option. Raises: 42601 if it has no value."""
         found = self._given.get(name, default)
         if found is None:
             raise QueryError(f"{name} requires a parameter", "42601")
         return found
 
     def flag(self, name: str, *, default: bool, also_true: str = "") -> bool:
-        """Raises: 42601 for a value that is neither true nor false."""
+        """Return a Boolean option. Raises: 42601 for an invalid value."""
         if name not in self._given:
             return default
         text = (self._given[name] or "true").lower()

@@ -1,4 +1,7 @@
-"""CREATE and ALTER PUBLICATION. Source: PostgreSQL 15, src/backend/commands/publicationcmds.c."""
+"""Implements CREATE PUBLICATION and ALTER PUBLICATION.
+
+Source: PostgreSQL 15, src/backend/commands/publicationcmds.c.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ _NOT_WITH_SCHEMAS: Final = "Column lists cannot be specified in publications con
 
 
 class _Named(NamedTuple):
-    """The tables, with what the statement says of each, and the schemas that a statement names."""
+    """The tables that a statement names, each with its parse node, and the schemas."""
 
     tables: list[tuple[Table, Node]]
     schemas: list[Schema]
@@ -92,7 +95,7 @@ def _with_options(publication: Publication, node: Node) -> Publication:
 
 
 def _check_partitioned(ddl: Ddl, publication: Publication) -> None:
-    """The column list and row filter of a partitioned table mean something only if its rows are sent as its own."""
+    """Reject a column list or row filter on a partitioned table unless its rows are published via the root."""
     for entry in () if publication.via_root else publication.tables:
         table = ddl.catalog.table_by_id(entry.table)
         if table is not None and table.partitioning is not None and (entry.condition or entry.columns):
@@ -105,11 +108,14 @@ def _check_partitioned(ddl: Ddl, publication: Publication) -> None:
             )
 
 
-# ---- what a statement names ----------------------------------------------------------------------
+# ---- resolving tables and schemas ----------------------------------------------------------------
 
 
 async def _named(ddl: Ddl, items: Iterable[Node], for_superusers: str | None) -> _Named:
-    """Lock the tables and schemas. `for_superusers`: what the statement does, if schemas are for superusers."""
+    """Resolve and lock the tables and schemas.
+
+    If `for_superusers` is given, naming a schema requires a superuser, and it describes the action for the error.
+    """
     tables: dict[int, tuple[Table, Node]] = {}
     schemas: dict[int, Schema] = {}
     for item in (item["PublicationObjSpec"] for item in items):

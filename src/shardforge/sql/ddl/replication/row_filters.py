@@ -1,4 +1,4 @@
-"""What the WHERE of a publication may have. It is evaluated long after the commit, so it depends on the row alone.
+"""Validates a publication's WHERE clause, which runs long after the commit and so may depend only on the row.
 
 Source: PostgreSQL 15, src/backend/commands/publicationcmds.c (check_simple_rowfilter_expr).
 """
@@ -20,7 +20,7 @@ from shardforge.sql.stored.expressions import columns_of
 
 
 def row_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tuple[int, ...]]:
-    """The stored text of a row filter, and the columns that it reads. Raises: 0A000, 42804."""
+    """Validate a row filter and return its stored text and the columns that it reads. Raises: 0A000, 42804."""
     for kind, part in _parts(node):
         if kind == "SubLink" or kind.startswith("Json"):
             raise _invalid(

@@ -1,7 +1,8 @@
-"""Notes in the journal what DDL does to the storages of published tables (`catalog.replication.journal`).
+"""Records in the replication journal how DDL changes the storages of published tables.
 
-A decoder follows the storages that were published before a transaction, and knows the catalog before and after it.
-These entries tell it about the storages and the definitions in between.
+A storage is the set of keys that holds a table's rows; TRUNCATE, a rewrite or a bulk load replaces it. The logical
+decoder follows the storages that were published before a transaction, and sees only the catalogs before and after it.
+The journal entries (`catalog.replication.journal`) describe the intermediate storages and definitions.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _SINCE = ClusterVersion.V0_7
 
 
 def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
-    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load."""
+    """Record the storages that a statement replaced, dropped, published or unpublished. `loaded` marks a bulk load."""
     history = history_until(ddl.transaction, began_with)
     _note_names(ddl, began_with, history)
     replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
@@ -67,7 +68,7 @@ def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False
 
 
 def _note_names(ddl: Ddl, began_with: CatalogSnapshot, history: History) -> None:
-    """Note the former names of the tables that the transaction has changed, and of their columns."""
+    """Record the former table and column names of tables whose rows the transaction has changed."""
     changed, catalog = ddl.transaction.changed_published, ddl.catalog
     if not changed or ddl.store.coordinator.cluster_version < _SINCE:
         return
@@ -85,7 +86,7 @@ def _note_names(ddl: Ddl, began_with: CatalogSnapshot, history: History) -> None
 
 
 def _renamed_columns(committed: Table | None, old: Table, new: Table) -> dict[int, str]:
-    """Return their former names. A column that the transaction has added keeps its last name: no subscriber has it."""
+    """The former names of renamed columns. Those that this transaction added are omitted: no subscriber has them."""
     known = set() if committed is None else {column.id for column in sent_columns(committed)}
     names = {column.id: column.name for column in sent_columns(new)}
     return {
@@ -114,7 +115,7 @@ def _replaced(ddl: Ddl, *, loaded: bool) -> Iterator[tuple[int, Cause]]:
 
 
 def _regrouped(ddl: Ddl, began_with: CatalogSnapshot) -> set[int]:
-    """Return the tables that the statement may have brought into a publication, or out of one."""
+    """Return the tables that the statement may have added to a publication or removed from one."""
     catalog, found = ddl.catalog, set[int]()
     existing = [*publications(began_with), *publications(catalog)]
     for oid, old in ddl.former.items() if existing else ():
@@ -130,15 +131,15 @@ def _grouping(table: Table) -> tuple[object, ...]:
 
 
 def _is_numbered(change: Change) -> bool:
-    """An extension keeps only its last change in the list, so to count it would shift the others."""
+    """Whether a change is counted. Only an extension's last change is listed, so counting it would shift the others."""
     return change.kind != "extension"
 
 
 async def finish_journal(ddl: Ddl) -> None:
-    """Complete what a transaction with DDL tells decoders, before its commit.
+    """Complete the journal entries of a transaction with DDL, just before it commits.
 
-    Raises: 55000 or 40001 if it has rewritten a published table without an entry, and its changes might be lost.
-    0A000 if a decoder would misreport them (`earlier_changes`).
+    Raises: 55000 or 40001 if it rewrote a published table without a journal entry, so that changes could be lost; 0A000
+    if the decoder would misreport its changes (`earlier_changes`).
     """
     transaction, catalog = ddl.transaction, ddl.catalog
     if transaction.definitions_needed:
@@ -170,6 +171,6 @@ def _definitions(ddl: Ddl) -> Iterator[Definition]:
         if count > ddl.transaction.definitions_needed:
             return
         kind, database, oid, descriptor = change
-        if kind not in ("role", "subscription"):  # they have passwords, and no message depends on them
+        if kind not in ("role", "subscription"):  # they contain passwords, and decoding does not need them
             row = None if descriptor is None else codec.encode_row(database, descriptor, version)
             yield Definition(count, kind, database, oid, row)

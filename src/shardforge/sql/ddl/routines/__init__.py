@@ -1,6 +1,6 @@
-"""This package creates, alters and drops functions, procedures, aggregates, operators and triggers.
+"""Creates, alters and drops functions, procedures, aggregates, operators and triggers.
 
-`ddl.dispatch` calls the module that is named for the kind of object. These modules check and store definitions;
-`sql.routines` runs them. A body in the standard's form (RETURN, BEGIN ATOMIC) is bound when it is defined (`bodies`),
-and `uses` finds the objects on which it depends.
+`ddl.dispatch` calls the module named after the kind of object. These modules validate and store definitions, and
+`sql.routines` runs them. A SQL-standard body (RETURN, BEGIN ATOMIC) is bound when it is defined (`bodies`), and its
+dependencies are recorded in `Routine.uses`.
 """

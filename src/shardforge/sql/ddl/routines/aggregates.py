@@ -1,4 +1,6 @@
-"""CREATE AGGREGATE: an aggregate is made of functions that exist. DROP, ALTER and COMMENT are those of routines.
+"""Implements CREATE AGGREGATE, which builds an aggregate from existing functions.
+
+Aggregates are routines, so DROP, ALTER and COMMENT use the code for routines.
 
 Source: PostgreSQL 15, src/backend/commands/aggregatecmds.c (DefineAggregate), catalog/pg_aggregate.c (AggregateCreate).
 """
@@ -103,12 +105,12 @@ def _parameters(ddl: Ddl, node: Node, given: dict[str, Any]) -> tuple[Parameter,
         return (Parameter("", written.oid, "i", domain=written.domain),)
     listed, ordered = node["args"]
     if ordered["Integer"].get("ival", 0) != -1:
-        raise unsupported("an ordered-set aggregate of the database's own")
+        raise unsupported("a user-defined ordered-set aggregate")
     return parameters_of(ddl, listed.get("List", {}).get("items", []), procedure=False)
 
 
 def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
-    """The function that takes these types without a conversion, and its result for them. Raises: 42883, 42804."""
+    """Find the function that accepts these types without conversion, and its result type. Raises: 42883, 42804."""
     names = strings(node["TypeName"]["names"]) if "TypeName" in node else [node["String"]["sval"]]
     scope = Scope(Shared(environment(ddl)))
     arguments = Arguments([Param(place, oid) for place, oid in enumerate(types)], [None] * len(types), variadic=True)
@@ -118,7 +120,7 @@ def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
         raise QueryError(f"function {signature(scope, names, types, ())} does not exist", "42883")
     if row.proretset:
         raise QueryError(f"function {signature(scope, names, types, ())} returns a set", "42804")
-    # What the aggregate's own polymorphic types stand for is known only in a call.
+    # The aggregate's own polymorphic types cannot be resolved until it is called.
     declared, result = row.proargtypes, row.prorettype
     if not any(given in TYPES and wanted in TYPES for given, wanted in zip(types, declared, strict=True)):
         declared, result = enforce(types, declared, result)
@@ -132,7 +134,7 @@ def _is_taken_as(given: int, wanted: int) -> bool:
 
 
 def _check_moving(ddl: Ddl, given: dict[str, Any], types: list[int]) -> None:
-    """The functions for moving frames are not used, but they must fit. Raises: 42P13, 42804, 42883."""
+    """Validate the moving-aggregate functions, although they are never used. Raises: 42P13, 42804, 42883."""
     if "mstype" not in given:
         return
     state, strict = type_of(ddl, given["mstype"]["TypeName"]), set()

@@ -1,4 +1,4 @@
-"""A body in the form of SQL's standard, RETURN or BEGIN ATOMIC. Like a view, it is bound when it is made.
+"""Binds SQL-standard routine bodies (RETURN or BEGIN ATOMIC), which like views are bound at creation.
 
 Source: PostgreSQL 15, src/backend/catalog/pg_proc.c (recordDependencyOnExpr for prosqlbody).
 """
@@ -24,7 +24,7 @@ from shardforge.sql.stored.routines import source_of
 def bound_statements(
     routine: Routine, environment: BindEnvironment, definition: Definition | None = None
 ) -> Iterator[tuple[Node, BindEnvironment]]:
-    """Each statement of a body, with the environment that has its meanings."""
+    """Bind each statement of a body, and yield it with the environment that recorded how its names resolved."""
     body = compiled(routine, [parameter.type_oid for parameter in inputs(routine)], routine.result_type, environment)
     for fragment in body.statements:
         node, own = parsed(fragment.text, definition or fragment.definition), environment.for_definition(Meanings())
@@ -35,7 +35,7 @@ def bound_statements(
 
 
 def with_bindings(environment: BindEnvironment, routine: Routine) -> Routine:
-    """A routine with the bindings that the names in its body have now."""
+    """Return the routine with the names in its body bound to the objects that they currently refer to."""
     recording, texts = Recording(environment, routine.name), []
     for node, own in bound_statements(routine, environment, recording.definition):
         texts.append(deparse_statement(written_out(own, node)))

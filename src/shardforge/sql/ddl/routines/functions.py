@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP of functions and procedures.
+"""Implements CREATE, ALTER and DROP for functions and procedures.
 
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c, src/backend/catalog/pg_proc.c (ProcedureCreate).
 """
@@ -72,12 +72,12 @@ _WORDS: Final = {
 
 
 def type_of(ddl: Ddl, node: Node) -> int:
-    """As `written_type`, but of a domain only the type below."""
+    """Like `written_type`, but returns only the oid. For a domain, that is the base type's."""
     return written_type(ddl, node).oid
 
 
 def written_type(ddl: Ddl, node: Node) -> WrittenType:
-    """The type of a parameter or result; `column%TYPE` is that column's. Raises: 42704."""
+    """Resolve the type of a parameter or result, including `column%TYPE`. Raises: 42704."""
     plain = {key: value for key, value in node.items() if key not in ("setof", "pct_type")}
     if node.get("pct_type"):
         names = strings(node["names"])
@@ -88,7 +88,7 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
 
 
 def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
-    """The text of a parameter's default. Raises: 42P10, 42804."""
+    """Bind a parameter's default and return its stored text. Raises: 42P10, 42804."""
     scope = Scope(Shared(environment(ddl, keep_conversions=True)))
     new = NewExpression(node, Place(None, type_oid if stores_bindings(ddl) else 0))
     bound = bind_in(scope, new.node, "default")
@@ -98,7 +98,7 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
         )
-    # A call applies a built-in cast, as to any argument. PostgreSQL does not show that cast.
+    # Omit a built-in implicit cast, as PostgreSQL does not show it. A call applies it, as for any argument.
     is_built_in = (bound.type, type_oid) not in ddl.catalog.routines.casts
     is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
     if not stores_bindings(ddl):
@@ -109,7 +109,7 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
 
 
 def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Parameter, ...]:
-    """The parameters as they are written. Raises: 42P13."""
+    """Parse and validate a parameter list. Raises: 42P13."""
     made: list[Parameter] = []
     for item in items:
         node = item["FunctionParameter"]
@@ -142,7 +142,7 @@ def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Para
 
 
 def _result(ddl: Ddl, node: Node, parameters: Sequence[Parameter]) -> tuple[int, bool, int]:
-    """(result type, whether a set, its domain). Raises: 42P13."""
+    """Return (result type, whether it is SETOF, its domain). Raises: 42P13."""
     out = [p for p in parameters if p.mode in OUTPUT_MODES]
     implied = 0 if not out else out[0].type_oid if len(out) == 1 else oids.RECORD
     domain = out[0].domain if len(out) == 1 else 0
@@ -162,8 +162,8 @@ def _result(ddl: Ddl, node: Node, parameters: Sequence[Parameter]) -> tuple[int,
 
 
 def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
-    """The routine with what the options say, but for its language and body."""
-    options_by_name(option for option in options if option["DefElem"]["defname"] != "set")  # only SET may come twice
+    """Apply all options except the language and the body to a routine."""
+    options_by_name(option for option in options if option["DefElem"]["defname"] != "set")  # only SET may repeat
     for option in options:
         name, arg = option["DefElem"]["defname"], option["DefElem"].get("arg", {})
         if routine.kind == "p" and name not in _OF_PROCEDURES:
@@ -202,7 +202,7 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
 
 
 def _body(node: Node, options: dict[str, Any]) -> tuple[str, bool]:
-    """(text of the body, whether it is written as SQL's standard has it)"""
+    """Return the text of the body, and whether it is a SQL-standard body (RETURN or BEGIN ATOMIC)."""
     written: Any = node.get("sql_body")
     if written is None:
         parts = options.get("as")
@@ -247,7 +247,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
     try:
         result, returns_set, domain = _result(ddl, node, parameters)
     except QueryError as error:
-        if error.sqlstate == "42704" and language in OF_SYMBOLS:  # PostgreSQL would make a shell type
+        if error.sqlstate == "42704" and language in OF_SYMBOLS:  # PostgreSQL would create a shell type
             raise unsupported("CREATE FUNCTION for the input of a new base type") from None
         raise
     if language == PYTHON:
@@ -287,7 +287,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
 
 
 async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
-    """Store a new routine, or another definition of one. Raises: 42723, 42P13, 42809, 0A000."""
+    """Store a new routine or replace an existing one. Raises: 42723, 42P13, 42809, 0A000."""
     old = _same(ddl, routine)
     if old is not None:
         if [p.declared for p in inputs(old)] != [p.declared for p in inputs(routine)]:
@@ -307,7 +307,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
     if ddl.ctx.checks_bodies and routine.aggregate is None:
         check_named_objects(ddl, routine.settings)
         seen = environment(ddl)
-        if not routine.standard_body:  # a body that is given as text may call itself
+        if not routine.standard_body:  # a body given as a string may call itself
             seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])
         validate(routine, seen, ddl.ctx.notice)
     if routine.standard_body:
@@ -318,7 +318,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
 
 
 def _check_python(ddl: Ddl, result: int) -> None:
-    """Raises: 42501, 0A000."""
+    """Check that a Python function may be created. Raises: 42501, 0A000."""
     if ddl.ctx.access is not None:
         raise QueryError(f"permission denied for language {PYTHON}", "42501")
     if not ddl.ctx.runs_python:
@@ -328,7 +328,7 @@ def _check_python(ddl: Ddl, result: int) -> None:
 
 
 def _same(ddl: Ddl, routine: Routine) -> Routine | None:
-    """The routine of that name and these arguments in the same schema. Domains count as their base types."""
+    """Find the routine with the same schema, name and argument types. Domains count as their base types."""
     types = [p.type_oid for p in inputs(routine)]
     for known in ddl.catalog.routines.named(routine.name):
         other = known.routine
@@ -338,7 +338,7 @@ def _same(ddl: Ddl, routine: Routine) -> Routine | None:
 
 
 def _check_replacement(old: Routine, new: Routine) -> None:
-    """Refuse the changes that CREATE OR REPLACE may not make. Raises: 42P13, 42809."""
+    """Reject the changes that CREATE OR REPLACE does not allow. Raises: 42P13, 42809."""
     if old.kind != new.kind:
         word = {"f": "a function", "p": "a procedure", "a": "an aggregate function"}[old.kind]
         raise QueryError("cannot change routine kind", "42809", detail=f'"{old.name}" is {word}.')
@@ -361,11 +361,11 @@ def _check_replacement(old: Routine, new: Routine) -> None:
             raise QueryError("cannot remove parameter defaults from existing function", "42P13", hint=hint)
 
 
-# ---- finding -------------------------------------------------------------------------------------
+# ---- lookup --------------------------------------------------------------------------------------
 
 
 def candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
-    """The routines of a name in the schema, or else in those of the search path."""
+    """Yield the routines with this name in `schema`, or on the search path if it is None."""
     path = ddl.search_path if schema is None else (schema,)
     for entry in path:
         known = ddl.catalog.schema_by_name(real_schema_name(entry, ddl.search_path))
@@ -375,7 +375,7 @@ def candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
 
 
 def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False) -> Routine | None:
-    """The routine that an ObjectWithArgs names. Raises: 42883, 42725, 42809."""
+    """Resolve an ObjectWithArgs node to a routine. Raises: 42883, 42725, 42809."""
     names = strings(target["objname"])
     schema, name = split_name(ddl, names)
     word = _WORDS[kind]
@@ -394,7 +394,7 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
         written = [".".join(strings(one["names"])) + "[]" * ("arrayBounds" in one) for one in given]
         absent = f"{word} {'.'.join(names)}({','.join(written)}) does not exist"
         text = f"{word} {'.'.join(names)}({', '.join(shown_type(ddl, oid) for oid in types)}) does not exist"
-        # Where no mode is written, the list may have a procedure's OUT parameters too.
+        # If no argument has an explicit mode, the list may also include a procedure's OUT parameters.
         modes = {item["FunctionParameter"]["mode"] for item in target.get("objfuncargs", [])} - {"FUNC_PARAM_DEFAULT"}
         by_inputs = [r for r in found if types == [p.declared for p in inputs(r)]]
         by_all = [r for r in found if not modes and types == [p.declared for p in r.parameters]]
@@ -415,7 +415,7 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
 
 
 def altered_routine(ddl: Ddl, target: Node, kind: str, statement: str = "ALTER or COMMENT of") -> Routine:
-    """The routine that an ALTER, COMMENT or GRANT names. Raises: 0A000 for one that nobody has made."""
+    """Resolve the routine that an ALTER, COMMENT or GRANT names. Raises: 0A000 for a built-in function."""
     try:
         found = find_routine(ddl, target, kind)
     except QueryError as error:
@@ -423,12 +423,12 @@ def altered_routine(ddl: Ddl, target: Node, kind: str, statement: str = "ALTER o
             name = strings(target["objname"])[-1]
             raise unsupported(f"{statement} the built-in function {name}") from None
         raise
-    assert found is not None, "a missing one is an error"
+    assert found is not None, "a missing routine raises an error"
     return found
 
 
 def shipped_functions(ddl: Ddl, target: Node) -> list[pgdata.ProcRow]:
-    """The functions of PostgreSQL and of built-in extensions that an ObjectWithArgs may name."""
+    """The core and built-in extension functions that match an ObjectWithArgs node."""
     schema, name = split_name(ddl, strings(target["objname"]))
     sources = ddl.catalog.sources(ddl.search_path if schema is None else (schema,))
     rows = pgdata.procs_named(

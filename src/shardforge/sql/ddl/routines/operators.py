@@ -1,4 +1,6 @@
-"""CREATE OPERATOR and DROP OPERATOR: an operator is another name for a function of the database's own.
+"""Implements CREATE, ALTER and DROP OPERATOR.
+
+An operator is an alias for a function, and is stored in that function's descriptor.
 
 Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
 """
@@ -40,11 +42,11 @@ _ESTIMATORS: Final = {
     "restrict": (oids.INTERNAL, oids.OID, oids.INTERNAL, oids.INT4),
     "join": (oids.INTERNAL, oids.OID, oids.INTERNAL, oids.INT2, oids.INTERNAL),
 }
-"""The arguments of the functions that estimate how many rows an operator passes."""
+"""The argument types of an operator's selectivity estimators."""
 
 
 async def define(ddl: Ddl, node: Node) -> str:
-    """CREATE OPERATOR, and other statements of that form. Raises: 0A000 for those that are not here."""
+    """Execute CREATE OPERATOR, or dispatch another DefineStmt. Raises: 0A000 for unsupported kinds of objects."""
     if node["kind"] in _OTHERS:
         return await _OTHERS[node["kind"]](ddl, node)
     if node["kind"] != "OBJECT_OPERATOR":
@@ -98,9 +100,9 @@ def _operand(ddl: Ddl, node: Node) -> int:
 
 
 def carrier(ddl: Ddl, oid: int) -> Routine:
-    """The stored descriptor of one of PostgreSQL's own functions, to keep the operators and casts that call it."""
+    """The descriptor of a built-in function, which exists only to store the operators and casts that call it."""
     row, known = pgdata.proc_by_oid(oid), ddl.catalog.routines.stored(oid)
-    assert row is not None, "it is one of theirs"
+    assert row is not None, "the function is built in"
     parameters = tuple(Parameter("", kind) for kind in row.proargtypes)
     return known or Routine(oid, row.proname, PG_CATALOG, "internal", row.prosrc, parameters, row.prorettype)
 
@@ -126,7 +128,7 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
 
 
 def dropped_operators(ddl: Ddl, node: Node) -> Iterator[tuple[Routine, Operator]]:
-    """The operators of DROP OPERATOR [IF EXISTS], each with its function. Raises: 42883, 42501."""
+    """Resolve the operators of DROP OPERATOR [IF EXISTS], each with its function. Raises: 42883, 42501."""
     for item in node["objects"]:
         found = _find(ddl, item["ObjectWithArgs"], missing_ok=bool(node.get("missing_ok")))
         if found is not None:
@@ -138,14 +140,14 @@ def dropped_operators(ddl: Ddl, node: Node) -> Iterator[tuple[Routine, Operator]
 
 
 async def remove_operator(ddl: Ddl, operator: Operator) -> None:
-    """Take an operator from its function."""
+    """Remove an operator from its function's descriptor."""
     for known, own in _named(ddl, operator.name):
         if own.oid == operator.oid:
             await _put(ddl, known.routine, [one for one in known.routine.operators if one is not own])
 
 
 def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, Operator] | None:
-    """The operator of an ObjectWithArgs, with the function that it calls. Raises: 42883."""
+    """Resolve an ObjectWithArgs node to an operator and its function. Raises: 42883."""
     schema_name, name = split_name(ddl, strings(target["objname"]))
     written = [type_name(ddl, a["TypeName"]) if "TypeName" in a else None for a in target["objargs"]]
     types = [0 if one is None else one.oid for one in written]
@@ -159,7 +161,7 @@ def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, O
     for schema in filter(None, map(ddl.catalog.schema_by_name, path)):
         for known, operator in _named(ddl, name):
             if (operator.schema_id, operator.left, operator.right) == (schema.id, left, right) and all(
-                # The catalog, and so a dump, names the base types of an operator whose function has domains.
+                # If the function takes domains, the catalog and dumps show the operator with their base types.
                 domain in (0, parameter.domain)
                 for domain, parameter in zip(domains, inputs(known.routine), strict=True)
             ):
@@ -172,15 +174,15 @@ def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, O
 
 
 def altered_operator(ddl: Ddl, target: Node) -> tuple[Known, Operator]:
-    """One of the user's operators, with the function that it calls. Raises: 42883, 42501."""
+    """Resolve an operator and its function, and check that the user owns the operator. Raises: 42883, 42501."""
     found = _find(ddl, target)
-    assert found is not None, "a missing one is an error"
+    assert found is not None, "a missing operator raises an error"
     _require_owner(ddl, found[1])
     return found
 
 
 async def alter_operator(ddl: Ddl, node: Node) -> str:
-    """ALTER OPERATOR ... SET. Its attributes are hints to PostgreSQL's planner, so they are only checked."""
+    """Execute ALTER OPERATOR ... SET. The attributes are hints for PostgreSQL's planner, so they are only validated."""
     hints = ("commutator", "negator", "hashes", "merges")
     changeable = (*_ESTIMATORS, *hints) if ddl.catalog.database.postgresql_version >= 17 else tuple(_ESTIMATORS)
     given = {item["DefElem"]["defname"]: item["DefElem"].get("arg") for item in node["options"]}
@@ -205,7 +207,7 @@ async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
 
 
 async def move_operator(ddl: Ddl, target: Node, schema_name: str) -> None:
-    """ALTER OPERATOR ... SET SCHEMA. Raises: 23505 for a taken name, as PostgreSQL does."""
+    """Execute ALTER OPERATOR ... SET SCHEMA. Raises: 23505 for a name conflict, as PostgreSQL does."""
     known, operator = altered_operator(ddl, target)
     schema, old = (
         ddl.catalog.schema_for_lookup(schema_name, ddl.search_path),
@@ -241,7 +243,7 @@ def _require_owner(ddl: Ddl, operator: Operator) -> None:
 
 
 async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
-    """Give the operators of these roles to another owner; None: drop them."""
+    """Transfer the operators of these roles to `owner`, or drop them if it is None."""
     for routine in ddl.catalog.routines.called():
         if any(operator.owner in roles for operator in routine.operators):
             left = [o for o in routine.operators if owner is not None or o.owner not in roles]
@@ -249,12 +251,12 @@ async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
 
 
 async def drop_operators_in(ddl: Ddl, schemas: Collection[int]) -> None:
-    """Drop the operators of these schemas, which are stored with functions of other schemas."""
+    """Drop the operators in these schemas that are stored with functions of other schemas."""
     for routine in ddl.catalog.routines.called() if schemas else ():
         if any(operator.schema_id in schemas for operator in routine.operators):
             await _put(ddl, routine, [one for one in routine.operators if one.schema_id not in schemas])
 
 
 async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:
-    with ddl.permitted():  # an operator is stored with its function, which may be another role's
+    with ddl.permitted():  # an operator is stored with its function, which another role may own
         await ddl.revise(routine, operators=tuple(operators))

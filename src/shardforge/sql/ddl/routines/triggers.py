@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP TRIGGER, and ENABLE and DISABLE.
+"""Implements CREATE, ALTER and DROP TRIGGER, and ALTER TABLE ... ENABLE and DISABLE TRIGGER.
 
 Source: PostgreSQL 15, src/backend/commands/trigger.c (CreateTriggerFiringOn, EnableDisableTrigger).
 """
@@ -60,7 +60,7 @@ def _as_table(relation: Table | View) -> Table:
 
 
 def _function(ddl: Ddl, names: list[str]) -> Routine:
-    """The function without parameters that a trigger calls. Raises: 42883, 42P17."""
+    """Resolve a trigger function, which takes no parameters. Raises: 42883, 42P17."""
     schema, name = split_name(ddl, names)
     for routine in candidates(ddl, schema, name):
         if not inputs(routine):
@@ -89,7 +89,7 @@ def _columns(table: Table, names: list[str]) -> tuple[int, ...]:
 
 
 def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str) -> str:
-    """The text of a WHEN, over the rows `old` and `new`. Raises: 42P17 for a row that there is not."""
+    """Bind a WHEN clause and return its stored text. Raises: 42P17 if it uses an unavailable OLD or NEW."""
     new = NewExpression(node, Place(table, oids.BOOL, of_trigger=True))
     bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, new.node, table)
     used = {shown[part.column][0] for part in nodes(bound) if isinstance(part, ColumnRef)}
@@ -154,7 +154,7 @@ def _check(trigger: Trigger, relation: Table | View) -> None:
 
 
 def refuse_row_transitions(table: Table, becomes: str, where: str) -> None:
-    """Raise 0A000 for a table that is to get a parent, and has a row trigger with a transition table."""
+    """Raise 0A000 if a table that is getting a parent has a row trigger with a transition table."""
     for trigger in table.triggers:
         if trigger.row and (trigger.old_table or trigger.new_table):
             raise QueryError(
@@ -165,7 +165,7 @@ def refuse_row_transitions(table: Table, becomes: str, where: str) -> None:
 
 
 def _check_new_row(table: Table, condition: Any) -> None:
-    """Raise for a WHEN of a BEFORE trigger that reads what the new row does not have yet: 0A000, 42P17."""
+    """Reject a BEFORE trigger's WHEN that reads system or generated columns of NEW. Raises: 0A000, 42P17."""
     if isinstance(condition, list):
         for item in condition:
             _check_new_row(table, item)
@@ -224,7 +224,7 @@ async def create_trigger(ddl: Ddl, node: Node) -> str:
     if ddl.ctx.access is not None:
         ddl.ctx.access.check((Need("f", trigger.routine, "X"),))
     others = tuple(t for t in table.triggers if t is not old)
-    with ddl.permitted():  # TRIGGER is enough
+    with ddl.permitted():  # the TRIGGER privilege is sufficient
         await _put(ddl, relation, [*others, trigger])
         if node.get("replace"):
             await _make_room(ddl, table, trigger, None if old is None else old.oid)
@@ -233,7 +233,7 @@ async def create_trigger(ddl: Ddl, node: Node) -> str:
 
 
 def _check_replaced(ddl: Ddl, table: Table, old: Trigger, *, allowed: bool) -> None:
-    """Raise 42710 unless a new trigger may take the place of this one."""
+    """Raise 42710 unless the existing trigger `old` may be replaced."""
     what = f'trigger "{old.name}" for relation "{table.name}"'
     if not allowed:
         raise QueryError(f"{what} already exists", "42710")
@@ -244,7 +244,7 @@ def _check_replaced(ddl: Ddl, table: Table, old: Trigger, *, allowed: bool) -> N
 
 
 async def _make_room(ddl: Ddl, table: Table, new: Trigger, replaced: int | None) -> None:
-    """Take from the partitions what a trigger replaces: the copies of the old one, and their own of its name."""
+    """Remove the partitions' triggers that `new` replaces: clones of the old trigger, and any with the same name."""
     for found in partitions_of(ddl.catalog, table):
         partition = await ddl.lock(found, TableLockMode.SHARE_ROW_EXCLUSIVE)
         own = next((t for t in partition.triggers if t.name == new.name and (new.row or t.parent == replaced)), None)
@@ -256,7 +256,7 @@ async def _make_room(ddl: Ddl, table: Table, new: Trigger, replaced: int | None)
 
 
 def _source(ddl: Ddl, table: Table | View, trigger: Trigger) -> Table | None:
-    """The partitioned table from which a partition has a trigger; None for a trigger of its own."""
+    """The partitioned table from which a trigger was cloned, or None if it is the table's own."""
     above = None if isinstance(table, View) or table.bound is None else ddl.catalog.table_by_id(table.bound.parent)
     return above if above is not None and any(t.oid == trigger.parent for t in above.triggers) else None
 
@@ -313,7 +313,7 @@ async def drop_trigger(ddl: Ddl, node: Node) -> str:
 
 
 async def rename_trigger(ddl: Ddl, node: Node, name: str) -> None:
-    """ALTER TRIGGER ... RENAME TO; those that partitions have because of it follow."""
+    """Rename a trigger and its clones in the table's partitions."""
     table = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     old = _named(table, node["subname"])
     parent = _source(ddl, table, old)
@@ -358,11 +358,11 @@ ENABLED: Final = {
     "AT_EnableTrigUser": "O",
     "AT_DisableTrigUser": "D",
 }
-"""By commands of ALTER TABLE: pg_trigger.tgenabled."""
+"""The value of pg_trigger.tgenabled that each ALTER TABLE command sets."""
 
 
 async def enable_triggers(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ALTER TABLE ... ENABLE and DISABLE TRIGGER. ALL is about foreign keys too."""
+    """Execute ALTER TABLE ... ENABLE or DISABLE TRIGGER. ALL also affects foreign key checks."""
     kind, chosen = command["subtype"], _switched(table, command)
     changed = await _put(ddl, table, [replace(t, enabled=ENABLED[kind]) if t in chosen else t for t in table.triggers])
     if not kind.endswith("All"):
@@ -377,5 +377,5 @@ def _switched(table: Table, command: Node) -> Sequence[Trigger]:
 
 
 def switch_for_partitions(table: Table, command: Node) -> Node:
-    """ENABLE or DISABLE TRIGGER as a table's partitions carry it out: for the triggers that they have from it."""
+    """Adapt an ENABLE or DISABLE TRIGGER command for the table's partitions, where it applies to the clones."""
     return {**command, "sources": [trigger.oid for trigger in _switched(table, command)]}

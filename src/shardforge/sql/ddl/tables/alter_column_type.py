@@ -1,8 +1,9 @@
-"""ALTER TABLE ... ALTER COLUMN ... TYPE, of one column or several in one statement.
+"""Implements ALTER TABLE ... ALTER COLUMN ... TYPE for one or more columns of a statement.
 
-All columns change together: the rows are written again once, and each USING sees the old values of all. What is defined
-over a changed column (defaults, checks, indexes, foreign keys) is bound again over the new types, and the
-rewrite tests it again.
+All columns change together: the table is rewritten once, and every USING expression sees the old values of all columns.
+Defaults, checks, indexes and foreign keys on a changed column are rebound to the new types and revalidated by the
+rewrite.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, ATExecAlterColumnType).
 """
 
@@ -58,19 +59,19 @@ from shardforge.sql.types.registry import format_type
 
 
 class Retyped(NamedTuple):
-    """A column before and after, and the expression that makes the new value of an old row."""
+    """A column before and after the change, and the expression that computes its new value from an old row."""
 
     old: Column
     new: Column
     value: tree.Expression
     kept: bool
-    """Whether the old values are valid as they are."""
+    """Whether the stored values remain valid without conversion."""
     assigned: bool
-    """Whether no USING was given."""
+    """Whether the conversion is a plain assignment cast, without USING."""
 
 
 async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
-    """Give columns new types. Rows are written again, except where the old values are valid as they are."""
+    """Change the types of columns. The table is rewritten unless all stored values remain valid."""
     columns: dict[int, Retyped] = {}
     for command in commands:
         found = _retyped(ddl, table, command)
@@ -87,7 +88,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         _check_default(ddl, column.new)
     written = {i: column for i, column in columns.items() if not column.kept}
     new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns)))
-    if written:  # all keys are made anew
+    if written:  # the rewrite regenerates all keys
         new = _with_new_keys(ddl, new, set(written))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     _check_foreign_keys(ddl, new, set(columns))
@@ -98,12 +99,12 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         placed = {part.column_id for part in table.indexes[0].columns}
         is_numbered = new.indexes[0].id != table.indexes[0].id
         if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
-            await ddl.lock_exclusively(table)  # a row's new place could not be found again
+            await ddl.lock_exclusively(table)  # catch-up could not recompute a row's new key
         values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
         new = await rewrite_columns(ddl, table, new, values)
     await retext_statistics(ddl, table, new)
     for column in columns.values():
-        _check_unused(ddl, table, column.old)  # none was made before the table was locked exclusively
+        _check_unused(ddl, table, column.old)  # one may have been added before the exclusive lock
         if column.new.virtual:
             await verify_virtual(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
@@ -112,7 +113,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
 
 
 def read_by_using(commands: list[Node]) -> list[Node]:
-    """The DROP COLUMN commands whose columns a USING of the same statement may read. They wait for the new types."""
+    """The DROP COLUMN commands whose columns a USING in the same statement may read. They run after the type change."""
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     read = set(_names_in([command["def"]["ColumnDef"].get("raw_default") for command in retyped]))
     return [command for command in commands if command["subtype"] == "AT_DropColumn" and command["name"] in read]
@@ -196,7 +197,7 @@ def _check_not_generated_from(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 def _conversion(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expression:
-    """The new value of a row's column: USING, or the old value, assigned to the new type."""
+    """Build a column's new value: the USING expression or the old value, with an assignment cast to the new type."""
     using = node.get("raw_default")
     display = format_type(column.type_oid)
     quoted = quote_identifier(column.name)
@@ -218,7 +219,7 @@ def _conversion(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expr
 
 
 def _same_values(old: Column, new: Column) -> bool:
-    """Whether every value of the old type is stored alike and valid in the new one."""
+    """Whether every value of the old type is valid in the new type and has the same encoding."""
     if new.domain not in (0, old.domain):
         return False
     texts = {25, 1043}
@@ -228,7 +229,7 @@ def _same_values(old: Column, new: Column) -> bool:
 
 
 def _collates_alike(ddl: Ddl, table: Table, old: str, new: str) -> bool:
-    """Whether a column's new collation leaves the table's keys and the results of its expressions as they are."""
+    """Whether a column's new collation leaves the table's keys and the results of its expressions unchanged."""
     default = ddl.catalog.database.text_order
     if order_of(old, default) != order_of(new, default):
         return False
@@ -237,14 +238,14 @@ def _collates_alike(ddl: Ddl, table: Table, old: str, new: str) -> bool:
 
 
 async def _retype_sequence(ddl: Ddl, table: Table, column: Column) -> None:
-    """An identity column's sequence counts in the column's type."""
+    """Change the type of an identity column's sequence to match the column."""
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     name = {20: "int8", 21: "int2", 23: "int4"}[column.type_oid]
     type_name = {"TypeName": {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": name}}]}}
     await change_sequence(ddl, sequence, [{"DefElem": {"defname": "as", "arg": type_name}}])
 
 
-# ---- what is defined over the columns ------------------------------------------------------------
+# ---- rebinding dependent definitions -------------------------------------------------------------
 
 
 def _check_default(ddl: Ddl, column: Column) -> None:
@@ -260,7 +261,7 @@ def _check_default(ddl: Ddl, column: Column) -> None:
 
 
 def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
-    """The new table's checks and indexes, bound over the new types. Raises what creating them would raise."""
+    """Rebind the table's checks and indexes to the new types. Raises the same errors as creating them would."""
     indexes = tuple(
         index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index)
         for index in new.indexes
@@ -288,7 +289,7 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
         after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
     else:
         column_id, text, type_oid = expressions.index_key(ddl, new, retyped(ddl, old, new, before.expression))
-        if column_id:  # a cast has become needless, but the stored entries are those of an expression
+        if column_id:  # the cast is now redundant, but the entries are stored as those of an expression
             text, _ = expressions.counted(ddl, new, parse_expression(quote_identifier(column_of(new, column_id).name)))
         after = replace(before, expression=text, type_oid=type_oid)
     if after.type_oid != before.type_oid:
@@ -306,7 +307,7 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
 
 
 def _with_new_keys(ddl: Ddl, table: Table, changed: set[int]) -> Table:
-    """The table with the orders that its indexes get now. Raises: 0A000 for one that a constraint cannot have."""
+    """Give the table's indexes their current key encodings. Raises: 0A000 for a collation that one cannot use."""
     table = replace(table, indexes=tuple(renewed(ddl, table, index) for index in table.indexes))
     for index in table.indexes:
         if not changed.isdisjoint(columns_of_index(table, index)):
@@ -327,7 +328,7 @@ def _check_pattern_classes(index: Index) -> None:
 
 
 def _check_foreign_keys(ddl: Ddl, new: Table, attnums: set[int]) -> None:
-    """Raises: 42804 when a foreign key from or to these columns can compare its columns no longer."""
+    """Raise 42804 if the columns of a foreign key from or to these columns are no longer comparable."""
     for source, key in foreign_keys_over(ddl, new, attnums):
-        if not key.parent:  # a partition may not have its new types yet, and its table has the same key
+        if not key.parent:  # partitions may not be converted yet, and their parent has the same key
             build.check_key_columns(ddl, source, key, new if key.target == new.id else ddl.existing_table(key.target))

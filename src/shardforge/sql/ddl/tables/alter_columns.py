@@ -1,8 +1,10 @@
-"""ALTER TABLE's commands on columns.
+"""Implements the ALTER TABLE commands that add and drop columns and change their defaults and identities.
 
-Adding a column with a constant default, and dropping one, change only the descriptor: a new row layout is added, and
-older rows read the column's `missing` value. A volatile default, an identity, a generated column and a change of type
-rewrite the rows. Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
+Dropping a column or adding one with a constant default changes only the descriptor: a new row layout is added, and
+older rows read the column's `missing` value. A volatile default, an identity, a stored generated column or a type
+change rewrites the table.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
 """
 
 from __future__ import annotations
@@ -75,7 +77,7 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     check_not_member(ddl, before, table.columns)
     column = build.existing_column(table, wanted.name)
     if column.default is not None or column.generated is not None or column.identity:
-        refuse_stored(ddl, before)  # stored rows of the type would not get the value
+        refuse_stored(ddl, before)  # stored values of this row type would not get the new field's value
     await ddl.put(*extras.sequences)
     async with values_follow(ddl, before, fields_of(table)):
         table = await _store_column(ddl, before, table, wanted)
@@ -94,7 +96,7 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefinition) -> Table:
-    """Give existing rows their value of the new column, by its `missing` text or by writing them again."""
+    """Give existing rows a value for the new column, either through `Column.missing` or by a rewrite."""
     column = build.existing_column(new, wanted.name)
     new = replace(new, layouts=(*new.layouts, build.row_layout(new)))
     if column.virtual:
@@ -117,14 +119,14 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
 
 
 class _NewValue(NamedTuple):
-    """How to get a new column's value from an old row, and whether it is the same for all rows."""
+    """A function that computes a new column's value from an old row, and whether the value is constant."""
 
     function: Evaluate
     constant: bool
 
 
 def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | None:
-    """None: NULL."""
+    """Determine a new column's value for existing rows. Returns None if it is NULL."""
     if column.generated is not None:
         return _NewValue(generator(ddl, old, column), constant=False)
     if (identity := identity_of(ddl.catalog, new, column)) is not None:
@@ -142,7 +144,7 @@ def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | 
 
 
 async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DROP COLUMN [IF EXISTS] [CASCADE]: its indexes and constraints go with it."""
+    """Execute DROP COLUMN [IF EXISTS] [CASCADE], which also drops the column's indexes and constraints."""
     name = command["name"]
     column = build.column_named(table, name)
     if column is None:
@@ -162,17 +164,17 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
     along = [] if command.get("only") else list(_dropped_along(ddl, table, name))
     if (table.id, column.id) in ddl.catalog.parts.owned_sequences:
-        # These columns are dropped next, so their defaults do not keep the sequence.
+        # These columns are dropped next, so their defaults must not block dropping the sequence.
         plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
     what = "desired object(s)" if along else what
     await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
-    for extension in plan.extensions.values():  # the error undoes the drop, which has taken the extension's tables too
+    for extension in plan.extensions.values():  # the error rolls back the drop, which included the extension's tables
         raise QueryError(f"cannot drop {what} because extension {extension.name} requires it", "2BP01")
     return ddl.existing_table(table.id)
 
 
 def _dropped_along(ddl: Ddl, table: Table, name: str) -> Iterator[tuple[Table, Column]]:
-    """The partitions and descendants that lose a column when a table does, each with its own column."""
+    """Yield the partitions and descendants that lose a column along with the table, each with its own column."""
     lost_parents: Counter[int] = Counter()
     waiting = [table]
     while waiting:
@@ -194,7 +196,7 @@ async def set_default(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 def with_default(ddl: Ddl, table: Table, command: Node) -> Table:
-    """The table with another default, or none, for a column."""
+    """Return the table with a column's default replaced or removed."""
     column = build.existing_column(table, command["name"])
     if column.identity:
         raise QueryError(

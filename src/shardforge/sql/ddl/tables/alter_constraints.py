@@ -1,7 +1,9 @@
-"""ALTER TABLE's commands on constraints.
+"""Implements the ALTER TABLE commands that add, alter and validate constraints.
 
-A primary key is where rows live: adding or dropping one rewrites the table's storage. Every other constraint is
-verified over the rows that are there, unless NOT VALID. Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
+Rows are stored under their primary key, so adding or dropping one rewrites the table. Any other constraint is validated
+against the existing rows, unless it is NOT VALID.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
-    """The table with a new CHECK. One that it has only inherited so far becomes its own as well."""
+    """Return the table with a new CHECK. If it already inherits the same one, that becomes local as well."""
     for place, own in enumerate(table.checks):
         if own.name == wanted.name and not check_descent(table, own).local:
             table = await build.restate_check(ddl, table, wanted)
@@ -69,7 +71,7 @@ async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
 
 
 async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition) -> Table:
-    """ADD FOREIGN KEY, verified over the rows unless NOT VALID."""
+    """Add a foreign key and, unless it is NOT VALID, validate the existing rows."""
     extras = build.Extras()
     await build.add_foreign_key(ddl, table, wanted, extras)  # checks names before locking
     for target in extras.targets.values():
@@ -89,7 +91,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition) 
 
 
 async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
-    """ADD PRIMARY KEY (rewrites the storage) or UNIQUE (builds an index, or takes an existing one)."""
+    """Add a PRIMARY KEY, which rewrites the table, or a UNIQUE constraint, which builds or adopts an index."""
     read_options(wanted.options, index=True)
     taken = None
     if wanted.using_index is not None:
@@ -141,7 +143,7 @@ def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
 
 
 async def _add_primary_key(ddl: Ddl, old: Table, wanted: KeyDefinition) -> Table:
-    """Move the rows from the hidden row number to the primary key."""
+    """Rewrite the table so that its rows are keyed by the primary key instead of the hidden row number."""
     if build.primary_key(old) is not None:
         raise QueryError(f'multiple primary keys for table "{old.name}" are not allowed', "42P16")
     bare = replace(old, columns=tuple(c for c in old.columns if not c.hidden), indexes=old.indexes[1:])
@@ -152,7 +154,7 @@ async def _add_primary_key(ddl: Ddl, old: Table, wanted: KeyDefinition) -> Table
 
 
 def check_shard_key(table: Table, sharding: Sharding) -> None:
-    """42P16 unless the shard key is part of the primary key: it is part of every row's key."""
+    """Raise 42P16 unless the primary key contains the shard key, which is part of every row's key."""
     key = build.placing_key(table)
     if key is None:
         return
@@ -163,7 +165,7 @@ def check_shard_key(table: Table, sharding: Sharding) -> None:
 
 
 async def drop_key(ddl: Ddl, table: Table, index: Index) -> Table:
-    """Drop a primary key or a unique constraint's index; rows of a table without key get row numbers."""
+    """Drop a primary key or unique constraint. Rows that lose their primary key are keyed by row number instead."""
     if not index.primary:
         return await remove_index(ddl, table, index)
     bare = replace(table, indexes=table.indexes[1:])
@@ -176,12 +178,12 @@ async def drop_key(ddl: Ddl, table: Table, index: Index) -> Table:
 
 
 def without_check(table: Table, check: Check) -> Table:
-    """The table without one CHECK."""
+    """Return the table without the given CHECK."""
     return replace(table, checks=tuple(c for c in table.checks if c.oid != check.oid))
 
 
 async def remove_foreign_key(ddl: Ddl, table: Table, oid: int) -> Table:
-    """The table without one foreign key; its former target forgets it."""
+    """Remove a foreign key, and update the referenced table's `referenced_by`."""
     gone = next(key for key in table.foreign_keys if key.oid == oid)
     kept = tuple(key for key in table.foreign_keys if key.oid != oid)
     table = await ddl.revise(table, foreign_keys=kept)
@@ -206,7 +208,7 @@ async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 def _altered_key(table: Table, node: Node) -> ForeignKey:
-    """The foreign key that ALTER CONSTRAINT names. Raises: 42704, 42809."""
+    """Look up the foreign key that ALTER CONSTRAINT names. Raises: 42704, 42809."""
     name = node["conname"]
     what = f'constraint "{name}" of relation "{table.name}"'
     if name not in table.constraint_names():
@@ -222,11 +224,11 @@ def _altered_key(table: Table, node: Node) -> ForeignKey:
 
 
 def _target_of(ddl: Ddl, key: ForeignKey) -> Table:
-    return ddl.existing_table(key.target)  # a referenced table cannot be dropped alone
+    return ddl.existing_table(key.target)  # the foreign key guarantees that it exists
 
 
 async def switch_foreign_keys(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ENABLE and DISABLE TRIGGER ALL, which foreign keys are a part of."""
+    """Enable or disable foreign key checks, as part of ENABLE or DISABLE TRIGGER ALL."""
     return await ddl.revise(table, foreign_keys_off=command["subtype"] == "AT_DisableTrigAll")
 
 

@@ -1,4 +1,4 @@
-"""The lock that ALTER TABLE takes for its commands: no stronger one than PostgreSQL's.
+"""Chooses the lock mode for ALTER TABLE's commands, which is never stronger than PostgreSQL's.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (AlterTableGetLockLevel).
 """
@@ -18,12 +18,12 @@ _BESIDE_WRITERS: Final = frozenset(
     | {"AT_AttachPartition", "AT_DetachPartitionFinalize", VALIDATE}
 )
 _TRIGGER_SWITCHES: Final = ("AT_EnableTrig", "AT_DisableTrig", "AT_EnableAlwaysTrig", "AT_EnableReplicaTrig")
-"""How the names of these commands begin."""
+"""Name prefixes of the commands that enable or disable triggers."""
 _EXCLUSIVE_OPTIONS: Final = frozenset({"user_catalog_table", "shard_key", "sharding"})
 
 
 def lock_mode(commands: Iterable[Node]) -> TableLockMode:
-    """The strongest lock that one of the commands needs."""
+    """The strongest lock mode that any of the commands needs."""
     return max(map(_mode_of, commands))
 
 

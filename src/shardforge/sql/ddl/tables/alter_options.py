@@ -1,6 +1,7 @@
-"""ALTER TABLE ... SET and RESET (...): options are kept; where rows live is changed by rewriting them.
+"""Implements the ALTER TABLE commands that set options, such as SET (...), SET LOGGED and REPLICA IDENTITY.
 
-Raises what CREATE TABLE raises for the same options, before any row is read.
+Most options are only stored, but changing the sharding rewrites the table. Invalid options raise the same errors as in
+CREATE TABLE, before any row is read.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ _PLACING: Final = frozenset({"shard_key", "sharding"})
 
 
 def _check_shard_column(column: Column) -> None:
-    """Refuse a column by which rows could be placed, but not found again. Raises: 42704, 0A000."""
+    """Reject a shard key column by which rows could be stored but not looked up again. Raises: 42704, 0A000."""
     oid = column.type_oid
     build.require_order(oid)
     has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
-    if has_parts or kind_of(oid) in ("numeric", "jsonb"):  # a scan could not tell where the value ends in a key
-        raise unsupported(f"a shard_key of type {format_type(oid)}", hint="Use an integer, a uuid or a text.")
-    if is_nondeterministic(column.collation):  # rows are placed by their bytes, so equal texts would lie apart
+    if has_parts or kind_of(oid) in ("numeric", "jsonb"):  # a scan could not find the end of the value in a key
+        raise unsupported(f"a shard_key of type {format_type(oid)}", hint="Use an integer, uuid or text column.")
+    if is_nondeterministic(column.collation):  # sharding uses the bytes, which differ for equal strings
         raise unsupported("a shard_key with a nondeterministic collation", hint="Use the type citext.")
 
 
 def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
-    """Where a table's rows live by these options. Raises: 42703, 42701, 22023, 42P16, 42704, 0A000."""
+    """Derive a table's sharding from its options. Raises: 42703, 42701, 22023, 42P16, 42704, 0A000."""
     by_name = {column.name: column.id for column in build.visible_columns(table)}
     sharding = sharding_of(options, by_name, ddl.store.default_sharding)
     refuse_virtual(table, set(sharding.shard_key), "shard keys")
@@ -55,9 +56,9 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
 
 
 async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET and RESET (...). Of shard_key and sharding, the one that is set takes the place of the other.
+    """Execute SET or RESET (...). Setting either shard_key or sharding replaces the other.
 
-    Without either, rows live as the configuration says.
+    If neither remains, the table gets the configured default sharding.
     """
     options = changed_options(table.options, command)
     named = _PLACING & named_options(command)
@@ -75,7 +76,7 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET STATISTICS, SET STORAGE, and SET and RESET (...) of a column, which mean nothing here. Raises: 42703."""
+    """Validate a column's SET STATISTICS, SET STORAGE, or SET or RESET (...), which have no effect. Raises: 42703."""
     if "name" not in command:
         raise QueryError("cannot refer to non-index column by number", "0A000")
     column = build.existing_column(table, command["name"])
@@ -85,13 +86,13 @@ async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def set_tablespace(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET TABLESPACE, to the one that the table is in. Raises: 42704, 22023."""
+    """Validate SET TABLESPACE, which accepts only the default tablespace. Raises: 42704, 22023."""
     check_tablespace(command["name"])
     return table
 
 
 def check_index_statistics(table: Table, index: Index, command: Node) -> None:
-    """Raises: 42703 or 0A000 unless ALTER INDEX ... SET STATISTICS is about an expression."""
+    """Raise 42703 or 0A000 unless ALTER INDEX ... SET STATISTICS refers to an expression column."""
     if "name" in command:
         return
     number = int(command["num"])
@@ -106,7 +107,7 @@ def check_index_statistics(table: Table, index: Index, command: Node) -> None:
 
 
 def index_named(ddl: Ddl, table: Table, name: str) -> Index:
-    """The table's index of this name. Raises: 42704, or 42809 for another relation."""
+    """Look up one of the table's indexes by name. Raises: 42704; 42809 if another relation has the name."""
     for index in build.public_indexes(table):
         if index.name == name:
             return index
@@ -116,7 +117,7 @@ def index_named(ddl: Ddl, table: Table, name: str) -> Index:
 
 
 def check_clusterable(ddl: Ddl, table: Table, name: str) -> None:
-    """Raises: 42704, 42809 or 0A000 unless the table could be ordered by the index of this name."""
+    """Raise 42704, 42809 or 0A000 unless the table can be clustered on the named index."""
     index = index_named(ddl, table, name)
     if index.method not in ("btree", "gist"):
         message = f'cannot cluster on index "{name}" because access method does not support clustering'
@@ -128,7 +129,7 @@ def check_clusterable(ddl: Ddl, table: Table, name: str) -> None:
 
 
 async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
-    """CLUSTER ON, and SET WITHOUT CLUSTER, which names no index. Raises: 42704, 42809, 0A000."""
+    """Execute CLUSTER ON, or SET WITHOUT CLUSTER if no index is named. Raises: 42704, 42809, 0A000."""
     name = command.get("name")
     if name is not None:
         check_clusterable(ddl, table, name)
@@ -139,7 +140,7 @@ async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET LOGGED and SET UNLOGGED. The rows of every table are logged. Raises: 42P16."""
+    """Record SET LOGGED or SET UNLOGGED. Writes to all tables are logged regardless. Raises: 42P16."""
     unlogged = command["subtype"] == "AT_SetUnLogged"
     if table.temporary_session:
         raise QueryError(f'cannot change logged status of table "{table.name}" because it is temporary', "42P16")
@@ -148,7 +149,7 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
     if unlogged and any(naming(ddl, table)):
         message = f'cannot change table "{table.name}" to unlogged because it is part of a publication'
         raise QueryError(message, "55000", detail="Unlogged relations cannot be replicated.")
-    # A dump must load into PostgreSQL, where a logged table cannot refer to an unlogged one.
+    # Dumps must restore into PostgreSQL, where a logged table cannot reference an unlogged one.
     related = table.referenced_by if unlogged else [key.target for key in table.foreign_keys]
     for other in map(ddl.catalog.table_by_id, related):
         if other is not None and other.id != table.id and other.unlogged != unlogged:
@@ -161,7 +162,7 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> None:
-    """SET LOGGED and SET UNLOGGED of a sequence, which is as durable either way. Raises: 42P16."""
+    """Record SET LOGGED or SET UNLOGGED for a sequence, which is equally durable either way. Raises: 42P16."""
     if found.temporary_session:
         raise QueryError(f'cannot change logged status of table "{found.name}" because it is temporary', "42P16")
     sequence = await ddl.lock_exclusively(found)
@@ -179,7 +180,7 @@ async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 def _check_identifies(table: Table, index: Index) -> None:
-    """Raises: 42809 or 0A000 unless the index has a key of its own for each row, at all times."""
+    """Raise 42809 or 0A000 unless the index identifies every row uniquely at all times."""
     if not index.admits_once:
         raise QueryError(f'cannot use non-unique index "{index.name}" as replica identity', "42809")
     attnums = [part.column_id for part in index.columns]

@@ -1,7 +1,9 @@
-"""ALTER TABLE (and ALTER INDEX, VIEW, SEQUENCE where they share its commands): commands in PostgreSQL's order.
+"""Executes the commands of ALTER TABLE, and those that ALTER INDEX, VIEW and SEQUENCE share with it.
 
-Commands run one after the other, drops first, added constraints last, each on the descriptor that the one before it
-left. Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATController and its passes).
+Commands run one at a time in PostgreSQL's pass order, with drops first and new constraints after the column changes.
+Each works on the descriptor that the previous one produced.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATController and its passes).
 """
 
 from __future__ import annotations
@@ -109,7 +111,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
 _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
-"""The commands that may rewrite rows, and then admit writers. Otherwise each locks the table exclusively itself."""
+"""Commands that may rewrite the table online. If they do not, they take the exclusive lock themselves."""
 
 _CHANGING_VALUES: Final = ("AT_AlterColumnType", "AT_SetExpression")
 
@@ -138,10 +140,10 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     await check_commands(ddl, found, commands, only=only)
     tag = await _alter(ddl, node)
     if commands[0]["subtype"] in ("AT_AttachPartition", "AT_DetachPartition"):
-        return tag  # it stands alone, and the other partitions need no lock
+        return tag  # it is the only command, and other partitions need no lock
     now = ddl.catalog.table_by_id(found.id)
     if now is not None and now.partitioning is not None:
-        if only:  # the partitions lose the keys that their table has lost, and get none of its new ones
+        if only:  # partitions lose the parent's dropped keys, but do not get its new ones
             await pass_on(ddl, replace(found, indexes=(*found.indexes, *now.indexes)))
         else:
             await _alter_partitions(ddl, found, now, node)
@@ -149,10 +151,10 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
 
 
 async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -> None:
-    """Carry the commands out on each partition, and give it what its table has got."""
+    """Run the commands on each partition, then propagate the parent's new and dropped definitions."""
     commands = passed_commands(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
     if any(command["subtype"] in _CHANGING_VALUES for command in commands):
-        await pass_on_losses(ddl, before)  # a dropped key must not refuse the new values
+        await pass_on_losses(ddl, before)  # a dropped key must not reject the new values
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table) if commands else ():
             known = await ddl.lock(partition, ddl.strongest_lock(table))
@@ -190,7 +192,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
         await before_detaching(ddl, found, commands[0])
     table = await ddl.lock(found, mode)
     await refuse_in_use(ddl, table, "ALTER TABLE", with_partitions=bool(node["relation"].get("inh")))
-    if has_children(table) and not has_children(found):  # whom the commands concern, too
+    if has_children(table) and not has_children(found):  # it gained children, which the commands must also alter
         raise OutdatedError
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     late = read_by_using(commands)
@@ -202,7 +204,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
             table = await _change_owner(ddl, table, command)
         else:
             table = await _COMMANDS[command["subtype"]][1](ddl, table, command)
-        if table.policies or table.rules:  # which follow the names of columns
+        if table.policies or table.rules:  # they track column names, so reload the descriptor
             table = ddl.catalog.table_by_id(table.id) or table
         if command["subtype"] in ("AT_AddColumn", "AT_AddConstraint"):
             table = await not_null.store_names(ddl, table)
@@ -227,7 +229,7 @@ def _check_materialized(view: Table, commands: list[Node]) -> None:
 
 
 def _pass(command: Node) -> int:
-    """When a command is carried out: drops come first, defaults after the types that they are for."""
+    """The pass in which a command runs. Drops come first, and new defaults come after type changes."""
     subtype = command["subtype"]
     if subtype == "AT_AlterColumnType":
         return _TYPE_PASS
@@ -237,7 +239,10 @@ def _pass(command: Node) -> int:
 
 
 async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
-    """Whether the table is large, and its rows may be written again beside writers: they see none of a block's work."""
+    """Whether to rewrite online. The table must be large, and the command the only work of its transaction.
+
+    Concurrent writers would not see a transaction block's uncommitted changes.
+    """
     if len(commands) > 1 or commands[0]["subtype"] not in _REWRITING or not ddl.alone:
         return False
     return await has_rows(ddl, table, more_than=ROWS_UNDER_THE_LOCK)
@@ -273,11 +278,11 @@ _ACTIONS: Final = {
     "AT_SetTableSpace": "SET TABLESPACE",
     "AT_SetUnLogged": "SET UNLOGGED",
 }
-"""The commands whose words in SQL are not those of their parse node."""
+"""SQL wording of the commands for which it cannot be derived from the parse node's name."""
 
 
 def _action(subtype: str) -> str:
-    """A command in SQL's words."""
+    """The SQL wording of a command, for error messages."""
     words = "".join(f" {c}" if c.isupper() else c for c in subtype.replace("Trig", "Trigger").removeprefix("AT_"))
     return _ACTIONS.get(subtype) or words.strip().upper()
 

@@ -1,6 +1,7 @@
-"""Whether the expression of a partition key is a constant for PostgreSQL, although it names a column.
+"""Detects partition key expressions that PostgreSQL folds to a constant although they mention a column.
 
-Only what PostgreSQL surely removes is removed here, so no key that it takes is refused.
+Only the simplifications that PostgreSQL is certain to make are applied, so no key that it accepts is rejected.
+
 Source: PostgreSQL 15, src/backend/optimizer/util/clauses.c (eval_const_expressions, inline_function).
 """
 
@@ -16,12 +17,12 @@ from shardforge.sql.stored.expressions import columns_of
 
 
 def is_constant(ddl: Ddl, expression: tree.Expression) -> bool:
-    """Whether no column is left of an immutable expression when its constants are folded."""
+    """Whether constant folding removes all column references from an immutable expression."""
     return not columns_of(_folded(ddl, expression, frozenset()))
 
 
 def _folded(ddl: Ddl, expression: tree.Expression, inside: frozenset[int]) -> tree.Expression:
-    """`inside`: the functions whose bodies the expression is in."""
+    """Fold constants. `inside` holds the functions that are already being inlined, to stop recursion."""
 
     def fold(part: Any) -> tree.Expression | None:
         return None if part is expression else _folded(ddl, part, inside)
@@ -50,13 +51,13 @@ def _is(expression: tree.Expression, value: bool | None) -> bool:
 
 
 def _body(ddl: Ddl, call: tree.Call) -> tree.Expression | None:
-    """The body of a function in SQL with the arguments of a call, if PostgreSQL puts it in the call's place."""
+    """A SQL function's body with the call's arguments substituted, or None unless PostgreSQL would inline it."""
     known = ddl.catalog.routines.get(call.proc)
     body = None if known is None else inlined(known.routine, expressions.environment(ddl))
     if body is None or not expressions.is_immutable(body):
         return None
     used = [call.args[part.index] for part in walk.nodes(body) if isinstance(part, tree.Param)]
-    if not all(isinstance(arg, tree.Const | tree.ColumnRef) for arg in used):  # it may be too costly to repeat
+    if not all(isinstance(arg, tree.Const | tree.ColumnRef) for arg in used):  # possibly too costly to duplicate
         return None
     filled: tree.Expression = walk.rewrite(
         body, lambda part: call.args[part.index] if isinstance(part, tree.Param) else None

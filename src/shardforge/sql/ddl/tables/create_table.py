@@ -1,4 +1,4 @@
-"""CREATE TABLE, and the table of CREATE TABLE AS and SELECT INTO.
+"""Implements CREATE TABLE, and creates the target table of CREATE TABLE AS and SELECT INTO.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (DefineRelation), src/backend/parser/parse_utilcmd.c.
 """
@@ -103,7 +103,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
 
 
 async def _parent(ddl: Ddl, node: Node) -> Table | None:
-    """The partitioned table of PARTITION OF."""
+    """Resolve and lock the parent named by PARTITION OF, if there is one."""
     if "partbound" not in node:
         return None
     found = find_table(ddl, node["inhRelations"][0]["RangeVar"])
@@ -124,16 +124,16 @@ def _refuse(node: Node) -> None:
 
 
 def _on_commit(schema: Schema, option: str | None) -> str:
-    """The ON COMMIT action of a temporary table. Raises: 42P16 for another table."""
+    """The ON COMMIT action of a temporary table. Raises: 42P16 if one is given for a permanent table."""
     if option not in (None, "ONCOMMIT_NOOP") and not schema.temporary_session:
         raise QueryError("ON COMMIT can only be used on temporary tables", "42P16")
     return {"ONCOMMIT_DROP": "drop", "ONCOMMIT_DELETE_ROWS": "delete"}.get(option or "", "")
 
 
 async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bool:
-    """Whether the name is free; a taken one is a notice with `skip`, else 42P07.
+    """Whether a relation name is free. A taken name yields a notice with `skip`, and error 42P07 otherwise.
 
-    With `skip` the outcome of a transaction that is taking it is waited for.
+    With `skip`, this waits for the outcome of any concurrent transaction that is creating the name.
     """
     if ddl.catalog.relation_in(schema, name) is None:
         ddl.ensure_no_type(schema, name)
@@ -149,7 +149,7 @@ async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bo
 async def _build(
     ddl: Ddl, schema: Schema, relation: Node, definition: Definition, options: Options, partition_by: Node | None = None
 ) -> tuple[Table, build.Extras]:
-    """The descriptor of a new table."""
+    """Build the descriptor of a new table."""
     oid, row_type = await ddl.new_oid(), await ddl.new_row_type()
     table = Table(
         id=TableId(oid),
@@ -206,14 +206,14 @@ async def _build(
 
 async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
     for target in extras.targets.values():
-        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)  # it is written back
+        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)  # its descriptor is written back
     await ddl.put(*extras.sequences, table, *extras.targets.values())
 
 
 async def create_table_for_query(
     ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool
 ) -> Table | None:
-    """The empty table of CREATE TABLE AS or SELECT INTO; None when it exists already and may."""
+    """Create the empty table for CREATE TABLE AS or SELECT INTO. Returns None if IF NOT EXISTS skips it."""
     _refuse(into)
     relation = into["rel"]
     schema = await creation_schema(ddl, relation)

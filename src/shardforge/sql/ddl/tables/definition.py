@@ -1,7 +1,9 @@
-"""The column and constraint clauses of CREATE TABLE and ALTER TABLE ADD COLUMN, collected from parse nodes.
+"""Collects the column and constraint clauses of CREATE TABLE and ALTER TABLE ADD COLUMN from parse nodes.
 
-Nothing is resolved against the catalog here except types. Column constraints become table constraints over one
-column, as PostgreSQL does. Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformColumnDefinition).
+Only types and collations are resolved against the catalog here. As in PostgreSQL, column constraints become
+single-column table constraints.
+
+Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformColumnDefinition).
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ _CONTRADICTIONS: Final = {
 
 @dataclass(slots=True)
 class ColumnDefinition:
-    """One column as written. `serial`: made by a serial type; `identity`: 'a', 'd' or ''."""
+    """A column as written. `serial` is set for a serial type. `identity` is 'a' (ALWAYS), 'd' (BY DEFAULT) or ''."""
 
     name: str
     type_oid: int
@@ -39,7 +41,7 @@ class ColumnDefinition:
     not_null: bool = False
     default: Node | None = None
     default_text: str | None = None
-    """A default that is known as text already (LIKE)."""
+    """A default that is already in stored form, copied by LIKE or from a parent."""
     serial: bool = False
     identity: str = ""
     identity_options: list[Node] = field(default_factory=list)
@@ -52,7 +54,7 @@ class ColumnDefinition:
 
     @classmethod
     def inherited(cls, column: Column) -> ColumnDefinition:
-        """As a partition or a child has it of its parent."""
+        """The definition that a partition or child table inherits from its parent's column."""
         return cls(
             column.name,
             column.type_oid,
@@ -80,9 +82,9 @@ class KeyDefinition:
     initially_deferred: bool = False
     nulls_not_distinct: bool = False
     position: int = 0
-    """Where it stands in the statement, for errors."""
+    """Its position in the statement, for error messages."""
     copied: bool = False
-    """Whether it comes from another table, and is not written in the statement."""
+    """Whether it was copied from another table rather than written in the statement."""
 
 
 @dataclass(slots=True)
@@ -95,13 +97,13 @@ class CheckDefinition:
     text: str | None = None
     no_inherit: bool = False
     inherited: bool = False
-    """Whether a new partition has it from its table. The partition may repeat it by name."""
+    """Whether a new partition inherits it from its parent. The partition may restate it under the same name."""
     enforced: bool = True
 
 
 @dataclass(slots=True)
 class NotNullDefinition:
-    """NOT NULL as written. `of_column`: it stands in the definition of its column."""
+    """NOT NULL as written. `of_column` means that it is part of a column definition."""
 
     column: str
     name: str | None
@@ -112,7 +114,7 @@ class NotNullDefinition:
 
 @dataclass(slots=True)
 class ForeignKeyDefinition:
-    """FOREIGN KEY as written; no `target_columns`: the target's primary key."""
+    """FOREIGN KEY as written. Empty `target_columns` means the referenced table's primary key."""
 
     name: str | None
     columns: list[str]
@@ -130,7 +132,7 @@ class ForeignKeyDefinition:
 
 @dataclass(slots=True)
 class ExclusionDefinition:
-    """EXCLUDE as written: (index element, name of the operator) of each column."""
+    """EXCLUDE as written. `elements` has an (index element, operator name) pair for each column."""
 
     name: str | None
     method: str
@@ -153,10 +155,10 @@ class Definition:
     exclusions: list[ExclusionDefinition] = field(default_factory=list)
     not_nulls: list[NotNullDefinition] = field(default_factory=list)
     with_options: set[str] = field(default_factory=set)
-    """The columns that `read_column_options` has read."""
+    """The columns that `read_column_options` has already processed."""
 
     def merge_repeated(self) -> None:
-        """Keep one of the keys and exclusions that are written alike. It gets the first name that one of them has."""
+        """Merge identical keys and exclusion constraints. The merged one takes the first explicit name."""
         self.keys = _merged(sorted(self.keys, key=lambda key: not key.primary), _is_same_key)
         self.exclusions = _merged(self.exclusions, _is_same_exclusion)
 
@@ -187,7 +189,7 @@ def _is_same_exclusion(earlier: ExclusionDefinition, one: ExclusionDefinition) -
 
 
 def _unplaced(node: object) -> object:
-    """A parse tree without the positions of its parts."""
+    """A parse tree without its source locations, for comparison."""
     if isinstance(node, dict):
         return {name: _unplaced(value) for name, value in node.items() if name != "location"}
     return [_unplaced(item) for item in node] if isinstance(node, list | tuple) else node
@@ -213,9 +215,9 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
 
 
 def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owners: str) -> None:
-    """Collect what a partition says of a column that it has from its table.
+    """Collect the options that a partition or typed table specifies for an inherited column.
 
-    `owners`: what messages call such tables. Raises: 42703, 42701, 0A000.
+    `owners` is the name of that kind of table in error messages. Raises: 42703, 42701, 0A000.
     """
     name = node["colname"]
     column = next((known for known in into.columns if known.name == name), None)
@@ -239,7 +241,7 @@ def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owne
 
 
 def has_own_expressions(ddl: Ddl) -> bool:
-    """Whether a child may compute a generated column otherwise than its parent does."""
+    """Whether a child table may override the expression of an inherited generated column."""
     return ddl.catalog.database.postgresql_version >= 16
 
 
@@ -252,7 +254,7 @@ def check_same_kind(name: str, *, parent_virtual: bool, virtual: bool, sqlstate:
 
 
 def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
-    """The stored name of the collation of a COLLATE clause, '' for the default one. Raises: 42704."""
+    """Resolve a COLLATE clause to a stored collation name, or '' for the default collation. Raises: 42704."""
     if not collatable(type_oid):
         raise QueryError(
             f"collations are not supported by type {format_type(type_oid)}", "42804", position=position_of(node)
@@ -266,7 +268,7 @@ def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
 
 
 def column_collation(ddl: Ddl, node: Node, type_oid: int, domain: int) -> str:
-    """The collation of a ColumnDef: that of its COLLATE, or its domain's if that has not the default order."""
+    """A ColumnDef's collation: its COLLATE clause, or else its domain's collation if that has a non-default order."""
     if node.get("collClause"):
         return check_collation(ddl, node["collClause"], type_oid)
     found, default = ddl.catalog.domain_by_id(domain & ~1) if domain else None, ddl.catalog.database.text_order
@@ -274,7 +276,7 @@ def column_collation(ddl: Ddl, node: Node, type_oid: int, domain: int) -> str:
 
 
 def output_collation(column: OutputColumn) -> str:
-    """The collation of a column that is made for a query's. Raises: 42P22."""
+    """The collation of a table column created from a query's output column. Raises: 42P22."""
     if column.collation is None:
         raise QueryError(
             f'no collation was derived for column "{column.name}" with collatable type {format_type(column.type)}',
@@ -285,7 +287,7 @@ def output_collation(column: OutputColumn) -> str:
 
 
 class _Constraints:
-    """The constraints of one column."""
+    """Collects the constraints of one column."""
 
     def __init__(self, table: str, column: ColumnDefinition, into: Definition, *, nullability: bool | None) -> None:
         self.table = table
@@ -353,7 +355,7 @@ class _Constraints:
         if self.last_kind not in ("CONSTR_CHECK", "CONSTR_FOREIGN"):
             word = "ENFORCED" if enforced else "NOT ENFORCED"
             raise QueryError(f"misplaced {word} clause", "42601", position=position_of(node))
-        assert isinstance(self.last, CheckDefinition | ForeignKeyDefinition), "that is its kind"
+        assert isinstance(self.last, CheckDefinition | ForeignKeyDefinition), "last_kind was checked above"
         self.last.enforced = self.last.validated = enforced
 
     def _attribute(self, kind: str, node: Node) -> None:

@@ -1,4 +1,4 @@
-"""A column taken off its table, for ALTER TABLE DROP COLUMN and DROP TYPE CASCADE.
+"""Removes a column from its table, for ALTER TABLE DROP COLUMN and DROP TYPE CASCADE.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecDropColumn), src/backend/catalog/heap.c.
 """
@@ -20,12 +20,12 @@ from shardforge.sql.stored.expressions import columns_in, index_uses
 
 
 async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
-    """Drop the indexes, CHECKs and statistics objects over a column of a locked table. Raises: 0A000."""
+    """Drop the indexes, CHECKs and statistics objects that use a column of a locked table. Raises: 0A000."""
     if column.id in table.sharding.shard_key:
         raise unsupported(f'dropping shard_key column "{column.name}"')
     await drop_statistics_with(ddl, table, column)
     await unpublish(ddl, naming_column(ddl, table, column), (table.id,))
-    for index in sorted(build.public_indexes(table), key=lambda one: one.primary):  # that one rebuilds the others
+    for index in sorted(build.public_indexes(table), key=lambda one: one.primary):  # primary last: it rebuilds the rest
         if index_uses(table, index, column.id):
             if index.primary:
                 table = await drop_key(ddl, table, index)
@@ -39,7 +39,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
 
 
 async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
-    """Take the column, with its indexes and constraints, off the table, which is locked. Raises: 0A000."""
+    """Remove a column and its indexes and constraints from a locked table. Raises: 0A000."""
     table = await remove_uses(ddl, table, column)
     for key in table.foreign_keys:
         if column.id in key.columns:

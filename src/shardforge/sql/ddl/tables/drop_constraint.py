@@ -1,4 +1,4 @@
-"""ALTER TABLE ... DROP CONSTRAINT, with what the constraint makes possible.
+"""Implements ALTER TABLE ... DROP CONSTRAINT, including the objects that depend on the constraint.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecDropConstraint).
 """
@@ -53,10 +53,10 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
-    """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint; 2BP01 under RESTRICT."""
+    """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint. Raises: 2BP01 under RESTRICT."""
     plan = DropPlan(parts={(index.constraint_oid, 0): what, (index.id, 0): f"index {index.name}"})
     for relation, view in Mentions(ddl.catalog).queries(table.id) if index.is_primary_key else ():
-        if view.bindings is not None:  # those name the constraint
+        if view.bindings is not None:  # its bindings already record the dependency
             continue
         keys: set[int] = set()
         environment = dataclasses.replace(expressions.environment(ddl), grouping_keys=keys).for_definition()

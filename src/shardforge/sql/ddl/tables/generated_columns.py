@@ -1,4 +1,4 @@
-"""SET EXPRESSION and DROP EXPRESSION of a generated column.
+"""Implements SET EXPRESSION and DROP EXPRESSION for generated columns.
 
 Source: PostgreSQL 18, src/backend/commands/tablecmds.c (ATExecSetExpression, ATExecDropExpression).
 """
@@ -26,7 +26,7 @@ def generator(ddl: Ddl, old: Table, column: Column) -> Evaluate:
 
 
 async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET EXPRESSION. Stored values are computed again, and all constraints over the column are verified."""
+    """Execute SET EXPRESSION, which recomputes stored values and revalidates the column's constraints."""
     column = build.existing_column(table, command["name"])
     if column.generated is None:
         raise QueryError(f'column "{column.name}" of relation "{table.name}" is not a generated column', "55000")
@@ -41,7 +41,7 @@ async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DROP EXPRESSION [IF EXISTS]: the stored values stay."""
+    """Execute DROP EXPRESSION [IF EXISTS], which keeps the stored values."""
     column = build.existing_column(table, command["name"])
     if column.virtual:
         raise _not_of_virtual(table, column, "DROP")

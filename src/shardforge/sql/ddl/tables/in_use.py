@@ -1,4 +1,4 @@
-"""DDL is refused on a table that the session itself still works with: locks only keep other sessions away.
+"""Rejects DDL on a table that the same session is still using. Locks only exclude other sessions.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (CheckTableNotInUse).
 """
@@ -19,7 +19,7 @@ from shardforge.sql.plan import nodes
 
 
 async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitions: bool = False) -> None:
-    """Raise 55006 if a statement around this one uses the table, or deferred work of its rows still waits."""
+    """Raise 55006 if an enclosing statement uses the table, or it has pending deferred checks or triggers."""
     context: ExecContext = ddl.ctx.execution
     if ddl.ctx.in_body and any(table.id in _tables_used(plan) for plan in context.running.values()):
         raise _refusal(statement, table, "it is being used by active queries in this session")
@@ -31,7 +31,7 @@ async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitio
 
 
 async def _is_settled(pending: Pending, context: ExecContext) -> bool:
-    """A deferred unique or exclusion constraint is in the way only while rows conflict, as in PostgreSQL."""
+    """Whether pending work is a unique or exclusion check that now passes. As in PostgreSQL, that allows DDL."""
     if not isinstance(pending.task.constraint, Timing):
         return False
     try:

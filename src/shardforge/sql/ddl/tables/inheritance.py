@@ -1,6 +1,8 @@
-"""INHERITS: what a new table gets from its parents, merged with what it defines itself.
+"""Implements INHERITS, which merges what a new table inherits from its parents with its own definitions.
 
-Columns, their defaults and NOT NULL, and CHECKs come down; keys, foreign keys, identities and triggers do not.
+Columns, defaults, NOT NULL and CHECK constraints are inherited. Keys, foreign keys, identities and triggers are not. A
+`Descent` records how many parents a column or CHECK is inherited from, and whether it is also defined locally.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (MergeAttributes, MergeCheckConstraint),
 src/backend/catalog/heap.c (MergeWithExistingConstraint).
 """
@@ -38,11 +40,11 @@ class Heritage:
     columns: dict[str, Descent] = field(default_factory=dict)
     checks: dict[str, Descent] = field(default_factory=dict)
     again: list[CheckDefinition] = field(default_factory=list)
-    """CHECKs of its own under names that a parent's have."""
+    """The table's own CHECKs that have the same name as an inherited one."""
 
 
 async def read_parents(ddl: Ddl, node: Node, *, temporary: bool) -> list[Table]:
-    """The tables of INHERITS, locked so that they keep their columns. Raises: 42809, 42P07, 42501."""
+    """Resolve the tables of INHERITS and lock them against column changes. Raises: 42809, 42P07, 42501."""
     parents: list[Table] = []
     if node.get("inhRelations") and "partspec" in node:
         raise QueryError("cannot create partitioned table as inheritance child", "42P17")
@@ -61,7 +63,7 @@ async def read_parents(ddl: Ddl, node: Node, *, temporary: bool) -> list[Table]:
 
 
 def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
-    """Raise for a table that no other can inherit from, or not this user's."""
+    """Raise an error if a table cannot be inherited from, or if the user does not own it."""
     if found.partitioning is not None and found.bound is None:
         raise QueryError(f'cannot inherit from partitioned table "{found.name}"', "42809")
     if found.bound is not None:
@@ -73,7 +75,7 @@ def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
 
 
 def merge(ddl: Ddl, parents: list[Table], into: Definition) -> Heritage:
-    """Put the parents' columns and CHECKs before those of the definition, each name once."""
+    """Merge the parents' columns and CHECKs into a definition by name, ahead of its own."""
     found = Heritage(parents)
     columns: dict[str, ColumnDefinition] = {}
     conflicts: dict[str, str] = {}
@@ -100,7 +102,7 @@ def _type(column: Column | ColumnDefinition) -> tuple[int, int, int]:
 
 
 def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefinition, word: str) -> None:
-    """Raises: 42804, 42P21."""
+    """Check that two merged columns have the same type and collation. Raises: 42804, 42P21."""
     if _type(known) != _type(other):
         types = [
             declared_name(one.domain or one.type_oid, one.typmod, ddl.catalog, ddl.search_path)
@@ -117,7 +119,10 @@ def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefini
 def _merge_inherited(
     ddl: Ddl, known: ColumnDefinition, column: Column, conflicts: dict[str, str], parent: Table
 ) -> None:
-    """A column that two parents have. `conflicts`: what only the table's own definition can settle."""
+    """Merge a column inherited from several parents.
+
+    `conflicts` collects errors that a local definition can resolve.
+    """
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
     _check_alike(ddl, known, column, "inherited column")
     if (known.generated_text is None) != (column.generated is None) or known.virtual != column.virtual:
@@ -138,7 +143,7 @@ def _merge_own(
     found: Heritage,
     conflicts: dict[str, str],
 ) -> None:
-    """The columns that the table defines itself: those that a parent has stay where they are."""
+    """Merge in the table's own columns. One that is also inherited keeps the inherited position."""
     places = {name: place for place, name in enumerate(columns)}
     new: set[str] = set()
     for place, column in enumerate(own):
@@ -168,7 +173,7 @@ def _merge_own(
 
 
 def _check_generated(ddl: Ddl, known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
-    """Raises: 42611."""
+    """Check that a local column is compatible with the inherited one in being generated. Raises: 42611."""
     if known.generated_text is None and not own.virtual:
         return
     generated = own.generated is not None or own.generated_text is not None
@@ -205,9 +210,9 @@ def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: Herit
 
 
 async def with_heritage(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
-    """The new table, with its place in the family. Raises: 42710 where CHECKs of one name differ."""
+    """Return the new table with its inheritance metadata. Raises: 42710 if CHECKs with the same name differ."""
     for again in heritage.again:
-        assert again.name is not None, "it is a parent's name"
+        assert again.name is not None, "it has the name of a parent's CHECK"
         table = await build.restate_check(ddl, table, again)
         heritage.checks[again.name] = Descent(heritage.checks[again.name].parents)
     return replace(
@@ -223,7 +228,7 @@ async def with_heritage(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
 
 
 async def tell_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
-    """Let the parents know of their new child."""
+    """Register a new child in its parents' descriptors."""
     with ddl.permitted():
         for parent in parents:
             current = ddl.existing_table(parent.id)
@@ -233,27 +238,27 @@ async def tell_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
 
 
 def with_place(table: Table, place: Inheritance) -> Table:
-    """The table with another place in its family, or none when nobody is left."""
+    """Replace a table's inheritance metadata, or clear it if no parents or children remain."""
     return replace(table, inheritance=place if place.parents or place.children else None)
 
 
 def check_descent(table: Table, check: Check) -> Descent:
-    """Where a CHECK comes from."""
+    """The inheritance count and local flag of a CHECK."""
     return Descent() if table.inheritance is None else table.inheritance.checks.get(check.oid, Descent())
 
 
 def with_check_descent(table: Table, check: Check, descent: Descent) -> Table:
-    """The table with another origin for one of its CHECKs."""
+    """Return the table with a new inheritance count and local flag for a CHECK."""
     place = table.inheritance or Inheritance()
     return replace(table, inheritance=replace(place, checks={**place.checks, check.oid: descent}))
 
 
 def column_descent(table: Table, column: Column) -> Descent:
-    """Where a column comes from."""
+    """The inheritance count and local flag of a column."""
     return Descent() if table.inheritance is None else table.inheritance.columns.get(column.id, Descent())
 
 
-# ---- an existing table as a child or partition ---------------------------------------------------
+# ---- attaching an existing table as a child or partition -----------------------------------------
 
 
 def check_same_type(child: Table, own: Column, column: Column) -> None:
@@ -269,7 +274,7 @@ def check_same_type(child: Table, own: Column, column: Column) -> None:
 
 
 def _check_not_null(child: Table, own: Column, column: Column) -> None:
-    """Raises: 42804 or 42P17 unless a child's column promises as much as the NOT NULL of its parent's."""
+    """Raise 42804 or 42P17 unless a child's column has a NOT NULL at least as strict as its parent's."""
     above, mine = column.not_null_constraint, own.not_null_constraint
     if not own.not_null:
         named = "" if above is None else f' "{child.name}"'
@@ -283,7 +288,7 @@ def _conflict(child: Table, name: str, reason: str) -> QueryError:
 
 
 def own_column(ddl: Ddl, table: Table, column: Column) -> Column:
-    """The table's column for one of a parent. Raises: 42804, 42P21."""
+    """Find and validate the table's column that matches a parent's column. Raises: 42804, 42P21."""
     own = build.column_named(table, column.name)
     if own is None:
         raise QueryError(f'child table is missing column "{column.name}"', "42804")
@@ -300,7 +305,7 @@ def own_column(ddl: Ddl, table: Table, column: Column) -> Column:
 
 
 def own_check(ddl: Ddl, table: Table, check: Check) -> Check:
-    """The table's CHECK for one of a parent. Raises: 42804, 42P17."""
+    """Find and validate the table's CHECK that matches a parent's CHECK. Raises: 42804, 42P17."""
     own = next((own for own in table.checks if own.name == check.name), None)
     if own is None:
         raise QueryError(f'child table is missing constraint "{check.name}"', "42804")

@@ -1,6 +1,7 @@
-"""ALTER TABLE in a family of tables: what goes down to descendants, and INHERIT and NO INHERIT.
+"""Propagates ALTER TABLE through an inheritance hierarchy, and implements INHERIT and NO INHERIT.
 
-A child loses a column or CHECK when no parent has it any more, unless it has it of its own as well.
+A child loses a column or CHECK once no parent has it, unless the child also defines it locally.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepCmd, ATExecAddColumn, ATExecDropColumn,
 ATAddCheckConstraint, ATExecDropConstraint, ATExecAddInherit, ATExecDropInherit).
 """
@@ -45,11 +46,11 @@ Alter = Callable[[Ddl, Node], Awaitable[str]]
 _SAME: Final = frozenset(
     {"AT_AlterColumnType", "AT_ColumnDefault", "AT_SetExpression", "AT_DropExpression", "AT_ValidateConstraint"}
 )
-"""Commands that each descendant carries out once. Columns and CHECKs come and go from parent to child."""
+"""Commands that run once on each descendant. Added and dropped columns and CHECKs propagate level by level instead."""
 
 
 async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alter) -> str:
-    """Carry out ALTER TABLE on a table and, unless ONLY is said, on its descendants."""
+    """Execute ALTER TABLE on a table and, unless ONLY is specified, on its descendants."""
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     only = not node["relation"].get("inh")
     for command in commands:
@@ -57,14 +58,14 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     mode = lock_mode(commands)
     before = await ddl.lock(found, mode) if has_children(found) else found
     for descendant, _ in () if only else descendants(ddl.catalog, before):
-        await ddl.lock(descendant, mode)  # before any change: it may get a child meanwhile
+        await ddl.lock(descendant, mode)  # lock all before any change: it may gain a child concurrently
     tag = await alter(ddl, {**node, "cmds": [{"AlterTableCmd": {**command, "only": only}} for command in commands]})
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
-        await _pass_lost_checks(ddl, before, only=only)  # before new values are tested
+        await _pass_lost_checks(ddl, before, only=only)  # before new values are validated
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
-        early = retyped if read_by_using(commands) else []  # before the descendants lose the columns that USING reads
+        early = retyped if read_by_using(commands) else []  # before descendants drop the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
         await _pass_columns(ddl, before, node, commands, alter, only=only)
         await _alter_descendants(ddl, found, node, [] if only else [one for one in same if one not in early], alter)
@@ -73,14 +74,14 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
 
 
 def _not_null_by_key(commands: list[Node]) -> list[Node]:
-    """A new primary key is the parent's alone, but its columns become NOT NULL in the descendants too."""
+    """SET NOT NULL commands for a new primary key's columns. Descendants inherit these but not the key itself."""
     constraints = [command["def"]["Constraint"] for command in commands if command["subtype"] == "AT_AddConstraint"]
     keys = [strings(one.get("keys", [])) for one in constraints if one["contype"] == "CONSTR_PRIMARY"]
     return [{"subtype": "AT_SetNotNull", "name": name} for key in keys for name in key]
 
 
 def _concerns(table: Table, command: Node) -> bool:
-    """Whether a descendant has what a command is about: it may only have keys of its parent's columns."""
+    """Whether a command applies to a descendant. VALIDATE CONSTRAINT does only for a CHECK: keys are not inherited."""
     validated = command["subtype"] == "AT_ValidateConstraint"
     return not validated or any(check.name == command["name"] for check in table.checks)
 
@@ -96,11 +97,11 @@ async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], a
         await alter(ddl, {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]})
 
 
-# ---- what a table may not change alone -----------------------------------------------------------
+# ---- changes that inheritance forbids ------------------------------------------------------------
 
 
 def _check_own(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
-    """Raise for a change of what the table has from a parent, and for one that its descendants would not follow."""
+    """Reject a change to something inherited, or a change with ONLY that descendants would also need."""
     subtype = command["subtype"]
     column = build.column_named(table, command.get("name", ""))
     came = column is not None and column_descent(table, column).parents > 0
@@ -136,7 +137,7 @@ def _check_own(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
 
 
 def _check_other_parents(ddl: Ddl, table: Table, column: Column) -> None:
-    """Raises: 42P16 when a descendant has the column from another table as well."""
+    """Raise 42P16 if a descendant also inherits the column from a table outside this hierarchy."""
     for descendant, edges in descendants(ddl.catalog, table):
         own = build.column_named(descendant, column.name)
         if own is not None and column_descent(descendant, own).parents > edges:
@@ -148,7 +149,7 @@ def _check_other_parents(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node], alter: Alter, *, only: bool) -> None:
-    """Add to and drop from the children what their parent has got and lost since `before`."""
+    """Propagate to the children the columns that their parent has added and dropped since `before`."""
     table = ddl.existing_table(before.id)
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
     kept = {column.name for column in build.visible_columns(before)} - dropped
@@ -185,14 +186,14 @@ async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node
 
 
 async def _descended(ddl: Ddl, table: Table, column: Column, descent: Descent) -> Table:
-    """The table with another word on where a column comes from."""
+    """Update a column's inheritance count and local flag."""
     place = table.inheritance or Inheritance()
     place = replace(place, columns={**place.columns, column.id: descent})
     return await ddl.revise(table, inheritance=place)
 
 
 async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
-    """A child that has a column already which its parent has got. Raises: 42804, 42P21."""
+    """Merge a parent's new column with the child's existing column of that name. Raises: 42804, 42P21."""
     check_same_type(child, own, column)
     ddl.notice(f'merging definition of column "{own.name}" for child "{child.name}"')
     descent = column_descent(child, own)
@@ -203,13 +204,13 @@ async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
 
 
 def _checks_beyond(table: Table, other: Table) -> list[Check]:
-    """The inheritable CHECKs that one version of a table has, and another has not."""
+    """The inheritable CHECKs that `table` has and `other`, another version of the same table, does not."""
     known = {check.oid for check in other.checks}
     return [check for check in table.checks if check.oid not in known and not check.no_inherit]
 
 
 async def _pass_lost_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
-    """Drop from the children the CHECKs that their parent has lost since `before`."""
+    """Propagate to the children the CHECKs that their parent has dropped since `before`."""
     table = ddl.existing_table(before.id)
     gone = _checks_beyond(before, table)
     for known in children_of(ddl.catalog, table) if gone else ():
@@ -220,7 +221,7 @@ async def _pass_lost_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
 
 
 async def _pass_new_checks(ddl: Ddl, before: Table) -> None:
-    """Add to the children the CHECKs that their parent has got since `before`."""
+    """Propagate to the children the CHECKs that their parent has added since `before`."""
     table = ddl.existing_table(before.id)
     added = _checks_beyond(table, before)
     for known in children_of(ddl.catalog, table) if added else ():
@@ -244,7 +245,7 @@ async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: 
 
 
 async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
-    """Raises: 42710 for another constraint of that name, 23514."""
+    """Add or merge a parent's CHECK in a child. Raises: 42710 for a different constraint of that name; 23514."""
     if check.name not in child.constraint_names():
         made = replace(check, oid=await ddl.new_oid())
         if made.validated:
@@ -257,11 +258,11 @@ async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
 
 
 def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
-    """The descendants whose column or CHECK is renamed with the table's. Raises: 42P16."""
+    """The descendants in which a renamed column or constraint must be renamed too. Raises: 42P16."""
     name, of_column = node["subname"], node["renameType"] == "OBJECT_COLUMN"
 
     def parents(member: Table) -> int | None:
-        """How many of its parents have it; None: it has no such thing itself."""
+        """The inheritance count of the column or constraint in `member`, or None if it has no such thing."""
         if of_column:
             column = build.column_named(member, name)
             return None if column is None else column_descent(member, column).parents
@@ -287,7 +288,7 @@ def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
 
 
 async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
-    """INHERIT parent: the table has all that the parent has. Raises: 42P07, 42804, 42809."""
+    """Execute INHERIT. The table must already have the parent's columns and CHECKs. Raises: 42P07, 42804, 42809."""
     _check_no_partition(table)
     found = find_table(ddl, command["def"]["RangeVar"])
     check_parent(ddl, found, temporary=bool(table.temporary_session))
@@ -323,7 +324,7 @@ def _check_no_partition(table: Table) -> None:
 
 
 async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:
-    """NO INHERIT parent: what the table had from it becomes its own. Raises: 42P01."""
+    """Execute NO INHERIT. Columns and CHECKs inherited only from that parent become local. Raises: 42P01."""
     _check_no_partition(table)
     found = find_table(ddl, command["def"]["RangeVar"])
     parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)

@@ -1,4 +1,4 @@
-"""CREATE TABLE (LIKE source INCLUDING ...): the source's columns, and what else is asked for.
+"""Implements CREATE TABLE (LIKE source INCLUDING ...), which copies columns and the requested properties.
 
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformTableLikeClause, expandTableLikeClause).
 """
@@ -39,7 +39,7 @@ STATISTICS: Final = 128
 
 
 async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
-    """Collect the source's columns and checks; returns what `finish_like` needs."""
+    """Add the source's columns and constraints to a definition. Returns the arguments for `finish_like`."""
     source = await _source(ddl, node["relation"])
     wanted = int(node.get("options", 0))
     for column in build.visible_columns(source):
@@ -62,7 +62,7 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
 
 
 def key_like(table: Table, index: Index) -> KeyDefinition:
-    """The definition of an unnamed key that is like the PRIMARY KEY or UNIQUE constraint behind an index."""
+    """Build an unnamed key definition that copies an index's PRIMARY KEY or UNIQUE constraint."""
     names = {column.id: column.name for column in table.columns}
     return KeyDefinition(
         None,
@@ -77,7 +77,7 @@ def key_like(table: Table, index: Index) -> KeyDefinition:
 
 
 async def _source(ddl: Ddl, node: Node) -> Table:
-    """The table that LIKE names, or one that stands for a view or composite type. Raises: 42P01, 42809, 42501."""
+    """Resolve and lock LIKE's source, converting a view or composite type to a Table. Raises: 42P01, 42809, 42501."""
     found = find(ddl, node) or ddl.catalog.row_type(ddl.catalog.user_type(*range_name(ddl, node), ddl.search_path))
     if found is None:
         raise missing(ddl, node)
@@ -126,7 +126,7 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
 
 
 async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Table:
-    """The table with the source's comments, plain indexes and exclusion constraints, if asked for."""
+    """Copy the source's comments, plain indexes and exclusion constraints to the table, if requested."""
     if wanted & COMMENTS and wanted & CONSTRAINTS:
         checks = {check.name for check in source.checks}
         comments = {name: text for name, text in source.constraint_comments.items() if name in checks}
@@ -151,7 +151,7 @@ async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Tab
 
 
 def _with_key_comment(table: Table, key: Index, parts: tuple[IndexColumn, ...]) -> Table:
-    """The table with the comment of a source's key on the index that was made for its copy."""
+    """Copy the comment of a source's key to the index that was created for its copy."""
     for place, index in enumerate(table.indexes):
         same = index.constraint and index.is_primary_key == key.is_primary_key and index.comment is None
         if same and [part.column_id for part in index.columns] == [part.column_id for part in parts]:

@@ -1,7 +1,8 @@
-"""NOT NULL as a constraint of the table: its name, NO INHERIT and NOT VALID.
+"""Implements NOT NULL as a named table constraint, including NO INHERIT and NOT VALID.
 
-ALTER TABLE has several ways to name one. `by_column` turns each into a command about the column, because that is the
-same for all descendants, while their constraints may have other names.
+ALTER TABLE can refer to a NOT NULL constraint in several ways. `by_column` normalizes each to a command on the column,
+because a column has the same name in all descendants while its constraint may not.
+
 Source: PostgreSQL 18, src/backend/catalog/heap.c (AddRelationNotNullConstraints), src/backend/commands/tablecmds.c.
 """
 
@@ -31,11 +32,11 @@ from shardforge.sql.stored.not_nulls import (
 VALIDATE: Final = "AT_ValidateNotNull"
 SET_INHERIT: Final = "AT_InheritNotNull"
 PASSED_DOWN: Final = frozenset({"AT_SetNotNull", "AT_DropNotNull", VALIDATE, SET_INHERIT})
-"""The commands that `by_column` gives. Each has the oid of the table that the statement names as its `origin`."""
+"""The commands that `by_column` produces. Their `origin` field is the oid of the table that the statement names."""
 
 
 def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
-    """A command about a NOT NULL as one about its column; any other command as it is. Raises: 42P16, 42809."""
+    """Convert a command on a NOT NULL to one on its column. Other commands are unchanged. Raises: 42P16, 42809."""
     subtype = command["subtype"]
     alone = only and (has_children(table) or bool(table.partitions))
     if subtype == "AT_AddConstraint" and command["def"]["Constraint"]["contype"] == "CONSTR_NOTNULL":
@@ -65,7 +66,7 @@ def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
 
 
 def goes_down(before: Table, command: Node) -> bool:
-    """Whether one of these commands concerns the descendants of a table, which was `before` until then."""
+    """Whether such a command applies to a table's descendants. `before` is the table before the statement."""
     column = build.column_named(before, command["name"])
     kept_to_itself = column is not None and column.not_null and not column.passes_not_null
     return command["subtype"] == SET_INHERIT or not kept_to_itself
@@ -75,7 +76,7 @@ def goes_down(before: Table, command: Node) -> bool:
 
 
 def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition], parents: Sequence[Table]) -> Table:
-    """The table with the NOT NULLs of its new columns, which need no look at rows. Raises: 42601, 42710, 42804."""
+    """Add NOT NULL constraints to new columns, without validating any rows. Raises: 42601, 42710, 42804."""
     names_all = names_all_not_nulls(ddl.catalog)
     for name in dict.fromkeys(one.column for one in sorted(written, key=lambda one: one.name is None)):
         same = [one for one in written if one.column == name]
@@ -97,7 +98,7 @@ def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition],
 
 
 def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -> Table:
-    """The table with the names of its NOT NULLs stored, if they have any, so that no later change gives them others."""
+    """Record the derived names of a table's NOT NULLs, if they are named, so that later changes cannot alter them."""
     for one in not_nulls(ddl.catalog, table, parents) if names_all_not_nulls(ddl.catalog) else ():
         if one.column.not_null_constraint is None:
             table = _with(table, one.column, one.stored())
@@ -105,13 +106,13 @@ def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -
 
 
 async def store_names(ddl: Ddl, table: Table) -> Table:
-    """Write `with_names` of a table that is locked."""
+    """Apply `with_names` to a locked table and store the result."""
     named = with_names(ddl, table)
     return table if named is table else await ddl.revise(named)
 
 
 def as_partition(table: Table, partition: Table) -> Table:
-    """A table that is attached. The NOT NULLs that it shares with its table are no longer its own."""
+    """Mark the NOT NULLs that a newly attached partition shares with its parent as no longer local."""
     for column in build.visible_columns(partition):
         if column.not_null_constraint and build.existing_column(table, column.name).not_null:
             partition = _with(partition, column, replace(column.not_null_constraint, local=False))
@@ -119,7 +120,7 @@ def as_partition(table: Table, partition: Table) -> Table:
 
 
 def renamed(table: Table, old: str, name: str) -> Table:
-    """The table with another name for the NOT NULL that is called `old`, if there is one."""
+    """Return the table with the NOT NULL constraint `old` renamed, if it has one."""
     for column in table.columns:
         if column.not_null_constraint and column.not_null_constraint.name == old:
             return _with(table, column, replace(column.not_null_constraint, name=name))
@@ -139,7 +140,7 @@ def _new(table: Table, column: Column, wanted: NotNullDefinition) -> NotNull:
 
 
 async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
-    """SET NOT NULL and ADD NOT NULL, verified over the rows unless NOT VALID. Raises: 23502, 55000."""
+    """Execute SET NOT NULL or ADD NOT NULL, validating the rows unless NOT VALID. Raises: 23502, 55000."""
     wanted: NotNullDefinition | None = command.get("wanted")
     column = build.existing_column(table, command["name"]) if wanted is None else _column(table, command["name"])
     if command.get("origin") != table.id:
@@ -160,7 +161,7 @@ async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 def _check_same(table: Table, own: NotNullConstraint, wanted: NotNullDefinition) -> None:
-    """Raises: 55000 unless the NOT NULL that a column has can stand for one that is added."""
+    """Raise 55000 unless a column's existing NOT NULL is compatible with the one being added."""
     if own.no_inherit != wanted.no_inherit:
         raise _other_inheritance(table, own, "55000")
     if wanted.validated:
@@ -174,7 +175,7 @@ def _check_same(table: Table, own: NotNullConstraint, wanted: NotNullDefinition)
 
 
 async def _follow_parents(ddl: Ddl, table: Table, column: Column) -> Table:
-    """Give a descendant's column the NOT NULL that its parents have now."""
+    """Update a descendant's column to match its parents' current NOT NULL constraints."""
     above = _inherited(ddl, parents_of(ddl.catalog, table), column.name)
     if not above:
         return table
@@ -201,7 +202,7 @@ async def validate(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def set_inherit(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ALTER CONSTRAINT ... [NO] INHERIT. Children keep the NOT NULL that they have. Raises: 55000, 42P16."""
+    """Execute ALTER CONSTRAINT ... [NO] INHERIT. Children keep their existing NOT NULL. Raises: 55000, 42P16."""
     column, no_inherit = build.existing_column(table, command["name"]), command["no_inherit"]
     own = _of(ddl, table, column)
     if command["origin"] != table.id:
@@ -225,7 +226,7 @@ async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
     own, stored = _of(ddl, table, column), column.not_null_constraint
     if own is None:
         return table
-    if stored is not None or names_all_not_nulls(ddl.catalog):  # up to 17, a child may differ from its parent
+    if stored is not None or names_all_not_nulls(ddl.catalog):  # up to version 17, a child may differ from its parent
         if command["origin"] == table.id:
             _check_not_inherited(table, own)
         elif own.parents or (stored is not None and stored.local):
@@ -242,7 +243,7 @@ async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _store(ddl: Ddl, table: Table, column: Column, constraint: NotNull | None) -> Table:
-    """Write a column's NOT NULL. The rows are verified if it is valid and was not so before."""
+    """Store a column's NOT NULL constraint. The rows are validated if it becomes valid now."""
     was = column.not_null_constraint
     if (constraint is None or constraint.validated) and (not column.not_null or (was and not was.validated)):
         await verify_not_null(ddl, table, column)

@@ -1,7 +1,7 @@
-"""Expressions of a table that name what their own statement makes: the table, or the sequence of a serial column.
+"""Lets a table's expressions reference relations that the same statement creates: the table or its sequences.
 
-PostgreSQL stores these relations before it binds the expressions. Here they are stored last, because only a statement
-that has changed nothing can begin again (`OutdatedError`).
+PostgreSQL stores these relations before it binds the expressions. We store them last, because a statement can be
+retried after `OutdatedError` only if it has not changed anything yet.
 """
 
 from __future__ import annotations
@@ -15,11 +15,14 @@ from shardforge.sql.ddl.context import Ddl, Node
 
 @contextmanager
 def finding(ddl: Ddl, unstored: Iterable[Table | Sequence], expression: Node | None) -> Iterator[None]:
-    """Let the literals of an expression find these relations. The code inside must not lock or store anything."""
+    """Temporarily let the expression's literals resolve to these relations.
+
+    The body must not lock or store anything.
+    """
     literals = " ".join(_literals(expression)).lower()
     named = tuple(ddl.change(one) for one in unstored if one.name.lower() in literals)
     before = ddl.catalog
-    if named:  # another catalog costs by the number of all relations
+    if named:  # a new snapshot costs time proportional to the number of relations
         ddl.ctx.catalog = before.with_changes(named)
     try:
         yield

@@ -1,4 +1,4 @@
-"""ATTACH and DETACH PARTITION, and which commands of ALTER TABLE go on to partitions.
+"""Implements ATTACH and DETACH PARTITION, and selects the ALTER TABLE commands that propagate to partitions.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecAttachPartition, ATExecDetachPartition, ATPrepCmd).
 """
@@ -46,7 +46,7 @@ _PASSED: Final = frozenset(
         "AT_AlterConstraint",
     }
 )
-"""Commands that are the same for a partition. Constraints come and go with `partitions.pass_on`."""
+"""Commands that run unchanged on each partition. `partitions.pass_on` propagates added and dropped constraints."""
 
 
 def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[Node]:
@@ -68,7 +68,7 @@ def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[N
 
 
 def for_partition(table: Table, partition: Table, command: Node) -> Node:
-    """A command that names a foreign key of the table, with the name that the key has in a partition."""
+    """Translate a foreign key's name in a command to the name of the partition's copy of that key."""
     names = {
         key.name: own.name for key in table.foreign_keys for own in partition.foreign_keys if own.parent == key.oid
     }
@@ -81,7 +81,7 @@ def for_partition(table: Table, partition: Table, command: Node) -> Node:
 
 
 def as_stored(table: Table, node: Node) -> Node:
-    """An added column without what belongs to the table alone: constraints, and the sequence of a serial column."""
+    """Adapt an added column for a descendant, omitting the parent's own constraints and serial sequence."""
     column = build.existing_column(table, node["colname"])
     constraints = [item for item in node.get("constraints", []) if item["Constraint"]["contype"] == "CONSTR_GENERATED"]
     if column.default is not None:
@@ -98,7 +98,7 @@ def as_stored(table: Table, node: Node) -> Node:
 
 
 async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ATTACH PARTITION: the rows of a table that has the same columns. Raises: 42804, 23514, 42P17."""
+    """Attach an existing table with the same columns as a partition. Raises: 42804, 23514, 42P17."""
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
@@ -133,7 +133,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _lock_related(ddl: Ddl, table: Table) -> None:
-    """Keep writers away from the other ends of the table's foreign keys: their checks would miss the new partition."""
+    """Block writes to tables linked to this one by foreign keys, whose checks would miss the new partition."""
     above = [found for oid in lineage(ddl, table) if (found := ddl.catalog.table_by_id(oid)) is not None]
     related = {oid for one in above for oid in (*one.referenced_by, *[key.target for key in one.foreign_keys])}
     for other in _top_down(ddl, related):
@@ -141,9 +141,9 @@ async def _lock_related(ddl: Ddl, table: Table) -> None:
 
 
 def _top_down(ddl: Ddl, oids: Iterable[int]) -> Iterator[Table]:
-    """Yield each table before its partitions, as a writer that holds the table may want any of them next.
+    """Yield parents before their partitions, because a writer that holds a parent may lock any of them next.
 
-    Tables that are dropped while the caller waits are left out.
+    Tables that are dropped while the caller waits are skipped.
     """
     tables = filter(None, map(ddl.catalog.table_by_id, oids))
     for _, oid in sorted([(len(lineage(ddl, table)), table.id) for table in tables]):
@@ -157,7 +157,7 @@ def _require_partitioned(table: Table) -> None:
 
 
 def _check_columns(ddl: Ddl, table: Table, partition: Table) -> None:
-    """Raises: 42804, 42P21 or 42P17 unless a new partition has its table's columns and CHECKs, and no other columns."""
+    """Raise 42804, 42P21 or 42P17 unless a new partition has exactly its parent's columns and all its CHECKs."""
     for own in build.visible_columns(partition):
         if build.column_named(table, own.name) is None:
             raise QueryError(
@@ -185,7 +185,7 @@ async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
 
 
 async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
-    """DETACH PARTITION [CONCURRENTLY | FINALIZE]: a table of its own again, with all that it has but triggers."""
+    """Execute DETACH PARTITION [CONCURRENTLY | FINALIZE]. The table keeps everything except its cloned triggers."""
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
@@ -203,15 +203,15 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     kept = tuple(oid for oid in table.partitions if oid != partition.id)
     table = replace(table, partitions=kept, version=table.version + 1)
     await ddl.put(table, alone)
-    await pass_on(ddl, partition)  # the partitions further down lose those triggers too
+    await pass_on(ddl, partition)  # its own partitions lose those triggers too
     await _check_referring(ddl, table, partition)
     return table
 
 
 async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
-    """23503 when a row refers to one of a partition that its table has lost."""
+    """Raise 23503 if a foreign key still references a row of the detached partition."""
     for oid in lineage(ddl, table):
-        whole = ddl.existing_table(oid)  # of the table's own lineage
+        whole = ddl.existing_table(oid)  # the table or one of its ancestors
         for known in _top_down(ddl, whole.referenced_by):
             source = await ddl.lock(known, TableLockMode.SHARE)
             for key in source.foreign_keys if source.partitioning is None else ():
@@ -224,7 +224,7 @@ async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
 
 
 async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
-    """ALTER INDEX ... ATTACH PARTITION. Raises: 55000 for an index that cannot be a part, 42P17 for another kind."""
+    """Execute ALTER INDEX ... ATTACH PARTITION. Raises: 55000 if it cannot be attached, 42P17 for a mismatch."""
     node = command["def"]["PartitionCmd"]
     if "bound" in node:
         raise QueryError(f'"{found.name}" is not a partitioned table', "42P17")

@@ -1,4 +1,4 @@
-"""The partition key of a table: the columns that it needs, and the unique indexes that it allows.
+"""Enforces what a partition key requires of a table's columns, unique indexes and incoming foreign keys.
 
 Source: PostgreSQL 15, src/backend/catalog/partition.c (has_partition_attrs), src/backend/commands/indexcmds.c.
 """
@@ -23,20 +23,20 @@ def columns_in(ddl: Ddl, table: Table, part: PartitionColumn) -> set[int]:
 
 
 def is_in_key(ddl: Ddl, table: Table, column: Column) -> bool:
-    """Whether the table's partition key needs a column."""
+    """Whether the table's partition key uses a column."""
     parts = () if table.partitioning is None else table.partitioning.columns
     return any(column.id in columns_in(ddl, table, part) for part in parts)
 
 
 def check_not_in_key(ddl: Ddl, table: Table, column: Column, verb: str) -> None:
-    """Raises: 42P16 when a column that is to be dropped or altered is in the partition key."""
+    """Raise 42P16 if a column being dropped or altered is in the partition key."""
     if is_in_key(ddl, table, column):
         message = f'cannot {verb} column "{column.name}" because it is part of the partition key of relation'
         raise QueryError(f'{message} "{table.name}"', "42P16")
 
 
 def check_unique(table: Table, index: Index) -> None:
-    """Raises: 0A000 for a key or an exclusion constraint whose rows may conflict with those of another partition."""
+    """Raise 0A000 for a unique or exclusion constraint under which rows of different partitions could conflict."""
     if table.partitioning is None or not index.name or not (index.admits_once or index.exclusion):
         return
     word = "EXCLUDE" if index.exclusion else "PRIMARY KEY" if index.is_primary_key else "UNIQUE"
@@ -47,7 +47,7 @@ def check_unique(table: Table, index: Index) -> None:
             detail=f"{word} constraints cannot be used when partition keys include expressions.",
         )
     for part in table.partitioning.columns:
-        # Texts that the index takes for equal must lie in one partition.
+        # Strings that the index considers equal must be in the same partition.
         orders = {"", unrecorded(part.recorded_sort_keys)}
         held = {own.column_id for own in index.columns if unrecorded(own.sort_keys) in orders}
         column = next(column for column in table.columns if column.id == part.column_id)
@@ -63,7 +63,7 @@ def check_unique(table: Table, index: Index) -> None:
 
 
 def check_indexes(table: Table) -> None:
-    """Raises: 0A000 for an index of a partitioned table whose constraint would hold within each partition only."""
+    """Raise 0A000 if any constraint of a partitioned table could be enforced only within each partition."""
     for index in table.indexes:
         check_unique(table, index)
 
@@ -77,7 +77,7 @@ def _check_equality(index: Index, column: Column) -> None:
 
 
 def check_referable(ddl: Ddl, table: Table) -> None:
-    """Raises: 0A000 if a foreign key could not find its rows at some level of a table."""
+    """Raise 0A000 if a foreign key could not locate referenced rows at some level of the partition hierarchy."""
     for level in with_partitions(ddl.catalog, table):
         if level.partitioning is not None:
             level.partitioning.check_referable()

@@ -1,6 +1,8 @@
-"""The commands of ALTER TABLE that would leave a partition different from its table, and are refused.
+"""Rejects ALTER TABLE commands that would make a partition inconsistent with its parent.
 
-A partition cannot lose what it has from its table. With ONLY, a table cannot change what its partitions must share.
+A partition cannot drop what it inherits from its parent. With ONLY, a parent cannot change what its partitions must
+share with it.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepCmd, ATPrepSetNotNull, ATExecDropConstraint).
 """
 
@@ -23,7 +25,7 @@ _REMOVED_FROM_ALL: Final = "cannot remove constraint from only the partitioned t
 
 
 async def check_commands(ddl: Ddl, table: Table, commands: Iterable[Node], *, only: bool) -> None:
-    """Raise for a command that a partition or a partitioned table cannot carry out. Raises: 42P16, 42809, 0A000."""
+    """Reject commands that are invalid for a partition or a partitioned table. Raises: 42P16, 42809, 0A000."""
     for command in commands:
         if table.bound is not None:
             await _check_partition(ddl, table, command)
@@ -48,7 +50,7 @@ def parent_of(ddl: Ddl, partition: Table) -> Table:
 
 
 def has_inherited_check(ddl: Ddl, table: Table, name: str) -> bool:
-    """Whether the table is a partition that has a CHECK of this name from its table."""
+    """Whether the table is a partition that inherits a CHECK with this name from its parent."""
     return table.bound is not None and any(check.name == name for check in parent_of(ddl, table).checks)
 
 
@@ -118,7 +120,7 @@ async def _check_only(ddl: Ddl, table: Table, command: Node) -> None:
 
 
 async def _check_not_null(ddl: Ddl, table: Table, names: list[str]) -> None:
-    """Raises: 42P16 unless these columns are NOT NULL in all partitions already."""
+    """Raise 42P16 unless these columns are already NOT NULL in all partitions."""
     for known in partitions_of(ddl.catalog, await ddl.lock_exclusively(table)):
         partition = await ddl.lock(known, TableLockMode.ACCESS_SHARE)
         for column in build.visible_columns(partition):

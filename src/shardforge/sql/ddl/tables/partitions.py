@@ -1,7 +1,9 @@
-"""Partitions: PARTITION BY and FOR VALUES, and what a partition gets from its table.
+"""Implements PARTITION BY and FOR VALUES, and propagates a partitioned table's definitions to its partitions.
 
-A partition is a table of its own. Whatever the partitioned table has, it has too: columns, checks, indexes, foreign
-keys and row triggers, each of which names the one that it came with. `pass_on` keeps that so after a change.
+Each partition is a separate table with its own copy of the parent's columns, checks, indexes, foreign keys and row
+triggers. Each copy identifies the parent's definition that it came from. `pass_on` brings the copies up to date after
+the parent changes.
+
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformPartitionBound), src/backend/commands/tablecmds.c,
 src/backend/partitioning/partbounds.c (check_new_partition_bound).
 """
@@ -77,7 +79,7 @@ _NAMES: Final = {LIST: "list", RANGE: "range", HASH: "hash"}
 
 
 async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
-    """A PARTITION BY clause over the table's columns. Raises: 42703, 42P17."""
+    """Parse and validate a PARTITION BY clause against the table's columns. Raises: 42703, 42P17."""
     strategy = _STRATEGIES[node["strategy"]]
     elements = [item["PartitionElem"] for item in node["partParams"]]
     if strategy == LIST and len(elements) > 1:
@@ -113,14 +115,14 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise QueryError("cannot use constant expression as partition key", "42P17")
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
         if own is not None and part.expression is not None and collation != part.collation:
-            raise unsupported("an operator class of your own on an expression over a column with a collation")
+            raise unsupported("a user-defined operator class on an expression over a column with a collation")
     if any(one.own_class for one in columns) and any(one.order for one in columns):
-        raise unsupported("a partition key with a nondeterministic collation and an operator class of your own")
+        raise unsupported("a partition key with a nondeterministic collation and a user-defined operator class")
     return with_new_records(ddl, table, Partitioning(strategy, tuple(columns)))
 
 
 def _check_computed_from(table: Table, used: set[int]) -> None:
-    """Raises: 42P17 for a part of a key that needs a column which is computed after the row is routed."""
+    """Raise 42P17 if a partition key uses a generated column, which is computed only after the row is routed."""
     for column in table.columns:
         if column.id in used and column.generated is not None:
             detail = f'Column "{column.name}" is a generated column.'
@@ -131,7 +133,7 @@ def _check_computed_from(table: Table, used: set[int]) -> None:
 
 
 async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
-    """FOR VALUES of the partition `name`. Raises: 42P16, 42P17 for one that overlaps another."""
+    """Parse a partition's FOR VALUES and check it against its siblings. Raises: 42P16; 42P17 for an overlap."""
     partitioning = parent.partitioning
     if partitioning is None:
         raise QueryError(f'"{parent.name}" is not partitioned', "42P17")
@@ -143,13 +145,13 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
     if clash is not None:
         raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     for part in siblings:
-        if part.bound is not None and part.bound.default:  # it takes fewer rows from now on
+        if part.bound is not None and part.bound.default:  # its range of values shrinks
             await lock_whole(ddl, part)
     return bound
 
 
 async def bound_of(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
-    """FOR VALUES of the partition `name`, whatever the others have. Raises: 42P16, 42P17, 42804."""
+    """Parse a partition's FOR VALUES without checking it against its siblings. Raises: 42P16, 42P17, 42804."""
     assert parent.partitioning is not None, "checked by the caller"
     strategy = parent.partitioning.strategy
     if node.get("is_default"):
@@ -171,7 +173,7 @@ async def bound_of(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionB
 
 
 async def lock_whole(ddl: Ddl, table: Table) -> Table:
-    """Lock a table and all partitions below it exclusively; the table as of then."""
+    """Lock a table and all its partitions exclusively, and return its latest descriptor."""
     locked = await ddl.lock_exclusively(table)
     for partition in partitions_of(ddl.catalog, locked):
         await lock_whole(ddl, partition)
@@ -208,7 +210,7 @@ async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partit
 
 
 async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str]:
-    """(key bytes, text) of one end of a range."""
+    """Return the encoded key and the text of one end of a range bound."""
     assert parent.partitioning is not None, "checked by the caller"
     columns = parent.partitioning.columns
     key, texts, ended = b"", [], ""
@@ -230,7 +232,7 @@ async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str
 
 
 def _special(datum: Node) -> str:
-    """MINVALUE, MAXVALUE, or '' for a value."""
+    """Return MINVALUE or MAXVALUE, or '' for an ordinary value."""
     fields = datum.get("ColumnRef", {}).get("fields", [])
     name = fields[0]["String"]["sval"] if len(fields) == 1 and "String" in fields[0] else ""
     return name.upper() if name in ("minvalue", "maxvalue") else ""
@@ -245,7 +247,7 @@ async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) ->
 
 
 def _shown(value: Any, type_oid: int) -> str:
-    """A value as pg_get_expr shows it in a bound."""
+    """Format a bound's value as pg_get_expr does."""
     if value is None:
         return "NULL"
     if isinstance(value, bool):
@@ -256,9 +258,9 @@ def _shown(value: Any, type_oid: int) -> str:
 
 
 async def check_rows(ddl: Ddl, table: Table, message: str, *, key_of: Table | None = None) -> None:
-    """23514 when a row of a partition belongs in another one. The message gets the name of the row's table.
+    """Raise 23514 if a partition has a row outside its bounds. `message` is formatted with the partition's name.
 
-    `key_of`: only the partition key of this table is evaluated, and not those of the other levels.
+    With `key_of`, only that table's partition key is evaluated, not those of the other levels.
     """
     for partition in partitions_of(ddl.catalog, table):
         await check_rows(ddl, partition, message, key_of=key_of)
@@ -281,7 +283,7 @@ async def check_rows(ddl: Ddl, table: Table, message: str, *, key_of: Table | No
 
 
 def _level(ddl: Ddl, oid: int, key: Sequence[Expression]) -> Level:
-    """What decides whether a row belongs in a partition. Only a default partition depends on the others."""
+    """The bounds that decide whether a row belongs in a partition. Only a default partition needs its siblings'."""
     partition = ddl.existing_table(oid)
     assert partition.bound is not None, "it is a partition"
     above = ddl.existing_table(partition.bound.parent)
@@ -291,20 +293,20 @@ def _level(ddl: Ddl, oid: int, key: Sequence[Expression]) -> Level:
 
 
 def lineage(ddl: Ddl, table: Table) -> set[int]:
-    """The table and those that it is a partition of."""
+    """The oids of the table and its partitioned ancestors."""
     found: set[int] = {table.id}
     while table.bound is not None:
-        above = ddl.existing_table(table.bound.parent)  # a partition's table exists while it does
+        above = ddl.existing_table(table.bound.parent)  # a partition's parent always exists
         found.add(above.id)
         table = above
     return found
 
 
-# ---- what a new partition is made of -------------------------------------------------------------
+# ---- new partitions ------------------------------------------------------------------------------
 
 
 def inherited(parent: Table, into: Definition) -> None:
-    """The columns, checks and keys of a partition that is made for its table."""
+    """Add the parent's columns, checks and keys to the definition of a new partition."""
     for column in build.visible_columns(parent):
         into.columns.append(ColumnDefinition.inherited(column))
     into.checks += [
@@ -315,7 +317,7 @@ def inherited(parent: Table, into: Definition) -> None:
 
 
 async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound, *, empty: bool) -> None:
-    """Make a stored table a partition, with all that its table has."""
+    """Make an existing table a partition of `parent`, and give it the parent's definitions."""
     if partition.partitioning is not None and any(
         ddl.existing_table(oid).referenced_by for oid in lineage(ddl, parent)
     ):
@@ -331,11 +333,11 @@ async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound,
         await check_rows(ddl, ddl.existing_table(default.id), message)
 
 
-# ---- keeping partitions as their table is --------------------------------------------------------
+# ---- propagating changes to partitions -----------------------------------------------------------
 
 
 async def pass_on(ddl: Ddl, before: Table) -> None:
-    """Give the partitions what their table has got since `before`, and take away what it has lost."""
+    """Propagate to the partitions the definitions that their parent has added and dropped since `before`."""
     table = ddl.catalog.table_by_id(before.id)
     if table is None or table.partitioning is None:
         return
@@ -347,7 +349,7 @@ async def pass_on(ddl: Ddl, before: Table) -> None:
 
 
 async def pass_on_losses(ddl: Ddl, before: Table) -> None:
-    """Take from the partitions what their table has lost since `before`, and give them nothing new yet."""
+    """Like `pass_on`, but propagate only what was dropped."""
     now = ddl.existing_table(before.id)
     both = replace(
         before,
@@ -359,7 +361,7 @@ async def pass_on_losses(ddl: Ddl, before: Table) -> None:
 
 
 async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
-    """`before`: what the table was when the partition was last like it; None: it is new."""
+    """Bring a partition in line with its parent. `before` is the parent as last propagated, or None for a new one."""
     start = partition
     for index in () if before is None else before.indexes:
         if index.name and all(index.id != kept.id for kept in table.indexes):
@@ -397,7 +399,7 @@ async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
 
 
 async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
-    """The partition with a CHECK of its table. `joins`: it is new there, and its CHECKs have been compared."""
+    """Give a partition a CHECK of its parent. `joins` means that it is new and its CHECKs were already compared."""
     if check.name in partition.constraint_names():
         if not joins:
             build.merge_check(ddl, partition, check)
@@ -409,8 +411,8 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) 
 
 
 async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
-    """The partition with its part of an index: one that it has already, or a new one."""
-    # As in PostgreSQL, a new index of the table also takes a part that is not valid, and is then not valid either.
+    """Give a partition its counterpart of the parent's index, by adopting a matching index or building a new one."""
+    # As in PostgreSQL, a new index on the parent may adopt an invalid index, which makes it invalid too.
     usable = (
         own
         for own in _matching_indexes(ddl, table, partition, index)
@@ -437,14 +439,14 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
 
 
 def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[IndexColumn, ...], tuple[int, ...]]:
-    """The key and the included columns of a table's index, by the attnums of a partition."""
+    """The key columns and included columns of a parent's index, translated to a partition's attnums."""
     ids = attnums_in(table, partition)
     columns = tuple(replace(part, column_id=ids.get(part.column_id, 0)) for part in index.columns)
     return columns, tuple(ids[attnum] for attnum in index.include)
 
 
 def _matching_indexes(ddl: Ddl, table: Table, partition: Table, index: Index) -> list[Index]:
-    """The indexes that the partition has already, and that can become its part of an index of its table."""
+    """The partition's existing indexes that could be attached to an index of its parent."""
     return [
         own
         for own in build.public_indexes(partition)
@@ -455,7 +457,7 @@ def _matching_indexes(ddl: Ddl, table: Table, partition: Table, index: Index) ->
 
 
 def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, own: Index) -> bool:
-    """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
+    """Whether a partition's index has the same definition as its parent's index, ignoring sort order."""
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
         plain = (
@@ -491,7 +493,7 @@ async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: Forei
         choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
         name = next(choice for choice in choices if choice not in taken)
     made = replace(wanted, oid=await ddl.new_oid(), name=name, parent=key.oid)
-    target = ddl.existing_table(key.target)  # a referenced table cannot be dropped alone
+    target = ddl.existing_table(key.target)  # the foreign key guarantees that it exists
     if key.validated and not empty:
         await keep_referenced(ddl, target)
         await verify_foreign_key(ddl, partition, made, ddl.existing_table(target.id))

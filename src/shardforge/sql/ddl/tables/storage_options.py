@@ -1,5 +1,7 @@
-"""WITH (...) of tables and indexes: PostgreSQL's storage parameters are checked, kept and mean nothing here; shard_key
-and sharding decide where rows live.
+"""Parses the WITH (...) options of tables and indexes.
+
+PostgreSQL's storage parameters are validated and stored, but do not affect storage. The options shard_key and sharding
+determine how rows are distributed over shards.
 
 Source: PostgreSQL 15, src/backend/access/common/reloptions.c (names and messages).
 """
@@ -30,7 +32,7 @@ class _Real(NamedTuple):
 
 
 type _Kind = _Integer | _Real | tuple[str, ...] | None
-"""The values that a parameter takes: numbers, some words, or any text."""
+"""The values that a parameter accepts: a numeric range, a set of keywords, or any text (None)."""
 
 _TOAST: Final[dict[str, _Kind]] = {
     "autovacuum_enabled": _BOOLEANS,
@@ -76,7 +78,7 @@ _INDEX: Final[dict[str, _Kind]] = {
     "buffering": ("on", "off", "auto"),
     "pages_per_range": _Integer(1, 131_072),
     "autosummarize": _BOOLEANS,
-    "lists": _Integer(1, 32_768),  # this and the next two are of extension vector, the rest of extension bloom
+    "lists": _Integer(1, 32_768),  # this and the next two belong to the vector extension, the rest to bloom
     "m": _Integer(2, 100),
     "ef_construction": _Integer(4, 1000),
     "length": _Integer(1, 4096),
@@ -85,7 +87,7 @@ _INDEX: Final[dict[str, _Kind]] = {
 
 
 def option_text(arg: Any) -> str:
-    """The value of an option as it is kept."""
+    """Convert an option's value to its stored text."""
     if arg is None:
         return "true"
     match arg:
@@ -105,7 +107,7 @@ def option_text(arg: Any) -> str:
 
 
 def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
-    """name -> value of a WITH list. Raises: 22023 unknown or out of bounds, 42601 given twice."""
+    """Parse a WITH list into a dict by name. Raises: 22023 for an unknown, invalid or repeated option."""
     known = _INDEX if index else _TABLE
     found: dict[str, str] = {}
     for option in options:
@@ -132,7 +134,7 @@ def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
 
 
 def check_class_options(options: list[Node]) -> None:
-    """The options of an index column's operator class, which change nothing here. Raises: 22023."""
+    """Validate the options of an index column's operator class, which have no effect. Raises: 22023."""
     names = [option["DefElem"]["defname"] for option in options]
     for name, option in zip(names, options, strict=True):
         if name not in _OF_CLASSES:
@@ -158,7 +160,7 @@ def _check_value(name: str, value: str, kind: _Kind) -> None:
 
 
 def changed_options(options: tuple[str, ...], command: Node, *, index: bool = False) -> dict[str, str]:
-    """The kept options after SET (...) or RESET (...). Those that are set come last. Raises: 22023, 42601."""
+    """Apply SET (...) or RESET (...) to the stored options. Newly set ones come last. Raises: 22023, 42601."""
     items = command["def"]["List"]["items"]
     resets = command["subtype"] == "AT_ResetRelOptions"
     if resets and any("arg" in item["DefElem"] for item in items):
@@ -169,18 +171,18 @@ def changed_options(options: tuple[str, ...], command: Node, *, index: bool = Fa
 
 
 def named_options(command: Node) -> set[str]:
-    """The options that SET (...) or RESET (...) names, but for those of TOAST."""
+    """The options that SET (...) or RESET (...) names, excluding TOAST options."""
     elements = [item["DefElem"] for item in command["def"]["List"]["items"]]
     return {element["defname"] for element in elements if "defnamespace" not in element}
 
 
 def kept(options: dict[str, str]) -> tuple[str, ...]:
-    """The options as pg_class.reloptions shows them."""
+    """Convert options to their stored form, which is that of pg_class.reloptions."""
     return tuple(f"{name}={value}" for name, value in options.items())
 
 
 def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) -> Sharding:
-    """Where the rows live, from the options and the cluster's default strategy; `columns` maps names to ids."""
+    """Derive the sharding from the options and the cluster's default strategy. `columns` maps names to ids."""
     shard_key = options.get("shard_key")
     strategy = options.get("sharding")
     if strategy is not None and strategy not in ("hash", "range"):
@@ -204,7 +206,7 @@ def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) 
 
 
 def check_storage(name: str, type_oid: int) -> None:
-    """STORAGE of a column, which changes nothing here. Raises: 22023, 0A000."""
+    """Validate a column's STORAGE setting, which has no effect. Raises: 22023, 0A000."""
     kind = name.lower()
     if kind not in ("plain", "external", "extended", "main", "default"):
         raise QueryError(f'invalid storage type "{name}"', "22023")

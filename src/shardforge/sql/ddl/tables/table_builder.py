@@ -1,7 +1,9 @@
-"""From a definition to a table's descriptor: columns, keys, checks and foreign keys, each added to the one before.
+"""Builds a table's descriptor from a definition, one column, key, check or foreign key at a time.
 
-CREATE TABLE and ALTER TABLE share it: every function takes a `Table` and returns the next one. Nothing is written; what
-must be written besides (the target of a foreign key, the sequence of a serial column) is collected in `Extras`.
+CREATE TABLE and ALTER TABLE both use these functions, which take a `Table` and return an updated one. Nothing is
+written to the catalog here. Other objects that must be written along with the table (the target of a foreign key, the
+sequence of a serial column) are collected in `Extras`.
+
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c, src/backend/commands/{tablecmds,indexcmds}.c.
 """
 
@@ -62,17 +64,17 @@ class Extras:
 
 
 def visible_columns(table: Table) -> list[Column]:
-    """The columns that a user sees."""
+    """The columns that are neither dropped nor hidden."""
     return [c for c in table.columns if not c.dropped and not c.hidden]
 
 
 def column_named(table: Table, name: str) -> Column | None:
-    """The visible column of that name."""
+    """Look up a visible column by name."""
     return next((c for c in visible_columns(table) if c.name == name), None)
 
 
 def existing_column(table: Table, name: str) -> Column:
-    """The column of that name. Raises: 42703."""
+    """Look up a visible column that must exist. Raises: 42703."""
     column = column_named(table, name)
     if column is None:
         if name in SYSTEM_COLUMNS:
@@ -82,23 +84,23 @@ def existing_column(table: Table, name: str) -> Column:
 
 
 def primary_key(table: Table) -> Index | None:
-    """The PRIMARY KEY."""
+    """The index of the table's PRIMARY KEY, if it has one."""
     return next((index for index in table.indexes if index.is_primary_key), None)
 
 
 def placing_key(table: Table) -> Index | None:
-    """The primary key that rows are kept under; None when that is a hidden row number."""
+    """The primary key under which rows are stored, or None if they are keyed by a hidden row number."""
     key = primary_key(table)
     return key if key is not None and key.primary else None
 
 
 def public_indexes(table: Table) -> list[Index]:
-    """The indexes that a user sees: all but the hidden row number's."""
+    """The user-visible indexes: all except that of the hidden row number."""
     return [index for index in table.indexes if index.name]
 
 
 def next_column_id(table: Table) -> int:
-    """The next attnum; those of dropped columns are not used again."""
+    """The next attnum. Those of dropped columns are never reused."""
     return max([c.id for c in table.columns if not c.hidden], default=0) + 1
 
 
@@ -121,8 +123,8 @@ def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
 
 
 async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: Extras) -> Table:
-    """The table with one more column, and its sequence planned. Raises: 42701."""
-    yield_point()  # a table may have 1,600, and each looks at those before it
+    """Add a column to the table, and its sequence, if any, to `extras`. Raises: 42701."""
+    yield_point()  # a table may have 1,600 columns, and adding each scans the earlier ones
     others = [c for c in table.columns if not c.hidden]
     if wanted.name in [c.name for c in others if not c.dropped]:
         raise QueryError(f'column "{wanted.name}" of relation "{table.name}" already exists', "42701")
@@ -156,7 +158,7 @@ async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: E
 
 
 def add_default(ddl: Ddl, table: Table, wanted: ColumnDefinition, sequences: list[Sequence]) -> Table:
-    """The table with a column's default, if it has one. It may name the table, and these new sequences."""
+    """Add a column's default, if it has one. The default may reference the table and the new `sequences`."""
     if wanted.default is None:
         return table
     column = existing_column(table, wanted.name)
@@ -166,7 +168,7 @@ def add_default(ddl: Ddl, table: Table, wanted: ColumnDefinition, sequences: lis
 
 
 def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
-    """The table with a column's generation expression, if it has one. It may use every other column."""
+    """Add a column's generation expression, if it has one. The expression may use any other column."""
     if wanted.generated is None and wanted.generated_text is None:
         return table
     column = column_named(table, wanted.name)
@@ -181,7 +183,7 @@ def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
 
 
 def replace_column(table: Table, column: Column) -> Table:
-    """The table with a changed column."""
+    """Replace the column that has the same id."""
     return replace(table, columns=tuple(column if c.id == column.id else c for c in table.columns))
 
 
@@ -223,9 +225,9 @@ async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, colum
 
 
 def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:
-    """The SEQUENCE NAME among the options of an identity column, as dumps of a renamed table have it.
+    """The SEQUENCE NAME option of an identity column, which dumps of a renamed table rely on.
 
-    Raises: 42601 it is there twice, 42P01 another schema than the table's, 42P07 the name is taken.
+    Raises: 42601 if it is repeated, 42P01 if its schema is not the table's, 42P07 if the name is taken.
     """
     given = options_by_name(options).get("sequence_name")
     if given is None:
@@ -233,7 +235,7 @@ def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) 
     schema_name, name = split_name(ddl, strings(given["List"]["items"]))
     schema = schema_of(ddl, table)
     if schema_name is not None and ddl.catalog.schema_for_lookup(schema_name, ddl.search_path) is not schema:
-        # PostgreSQL looks for the table beside its sequence.
+        # PostgreSQL looks for the table in the sequence's schema.
         raise QueryError(f'relation "{shown(schema_name, table.name)}" does not exist', "42P01")
     if name in taken:
         raise QueryError(f'relation "{name}" already exists', "42P07")
@@ -245,7 +247,7 @@ def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) 
 
 
 def add_rowid(ddl: Ddl, table: Table) -> Table:
-    """The table with the hidden row number that stands in for a primary key."""
+    """Add the hidden row number that keys the rows in the absence of a primary key."""
     column = Column(ROWID_COLUMN, ROWID_NAME, INT8, not_null=True, hidden=True)
     types = {c.id: c.type_oid for c in table.columns}
     parts = [with_key_revision(ddl, IndexColumn(i, type_oid=types[i])) for i in table.sharding.shard_key]
@@ -255,9 +257,9 @@ def add_rowid(ddl: Ddl, table: Table) -> Table:
 
 
 async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str = "public") -> Table:
-    """The table with a PRIMARY KEY or UNIQUE constraint's index (a primary key comes first).
+    """Add the index of a PRIMARY KEY or UNIQUE constraint. The index that holds the rows comes first.
 
-    Raises: 42P16 second primary key, 42703 no such column, 42701 a column twice.
+    Raises: 42P16 for a second primary key, 42703 for an unknown column, 42701 for a repeated column.
     """
     word = "primary key" if wanted.primary else "unique"
     if wanted.primary and primary_key(table) is not None:
@@ -319,7 +321,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
 
 
 def places_rows(table: Table, wanted: KeyDefinition) -> bool:
-    """Whether rows are kept under a key. Under another primary key they keep their hidden numbers."""
+    """Whether rows will be stored under this key. With any other primary key, they keep their hidden row numbers."""
     collations = [column.collation for column in visible_columns(table) if column.name in wanted.columns]
     return wanted.primary and not wanted.deferrable and not any(map(is_nondeterministic, collations))
 
@@ -337,12 +339,12 @@ def _check_key_not_null(table: Table, column: Column) -> None:
 
 
 def with_index(table: Table, index: Index) -> Table:
-    """The table with one more secondary index."""
+    """Add a secondary index."""
     return replace(table, indexes=(*table.indexes, index))
 
 
 def replace_index(table: Table, index: Index) -> Table:
-    """The table with a changed index."""
+    """Replace the index that has the same id."""
     return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
 
 
@@ -356,11 +358,11 @@ def _key_column(table: Table, name: str, position: int) -> Column:
 
 
 def require_order(type_oid: int, method: str = "btree") -> None:
-    """42704 (or 0A000) for a type whose values cannot be keys of such an index."""
+    """Raise 42704 or 0A000 if values of the type cannot be keys of an index with this method."""
     if can_be_key(type_oid) or (method in ("gist", "spgist", "brin") and is_shape(type_oid)):
         return
     if type_oid in RECORD_OIDS and method in ("btree", "hash"):
-        return  # as in PostgreSQL, a field without an order fails when a value is indexed
+        return  # as in PostgreSQL, an unsortable field fails only when a value is indexed
     found = type_by_oid(type_oid)
     if default_class(method, type_oid) is not None:
         raise unsupported(f"a {method} index over type {found.display}")
@@ -372,7 +374,7 @@ def require_order(type_oid: int, method: str = "btree") -> None:
 
 
 def duplicate_constraint(name: str, table: str) -> QueryError:
-    """The error for a constraint name that the table has already."""
+    """Build the error for a duplicate constraint name."""
     return QueryError(f'constraint "{name}" for relation "{table}" already exists', "42710")
 
 
@@ -380,14 +382,14 @@ def duplicate_constraint(name: str, table: str) -> QueryError:
 
 
 async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
-    """The table with a CHECK constraint. Raises: 42710, 42804, and what binding raises."""
+    """Add a CHECK constraint. Raises: 42710, 42804, and binding errors."""
     if wanted.name in table.constraint_names():
         raise duplicate_constraint(wanted.name, table.name)
     return with_text_order(ddl, table, replace(table, checks=(*table.checks, await new_check(ddl, table, wanted))))
 
 
 async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
-    """The CHECK that a definition asks for. Raises: 42804, 42P16, and what binding raises."""
+    """Build a CHECK from its definition. Raises: 42804, 42P16, and binding errors."""
     if wanted.expression is not None:
         text, used = expressions.check(ddl, table, wanted.expression)
     else:
@@ -404,7 +406,7 @@ async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
 
 
 async def restate_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
-    """The table that defines a CHECK which it has inherited. It may enforce one that its parents do not."""
+    """Merge a local CHECK with the inherited one of that name. It may enforce one that the parents do not."""
     other = await new_check(ddl, table, wanted)
     own = next(check for check in table.checks if check.name == other.name)
     if own.enforced and not other.enforced:
@@ -417,7 +419,7 @@ async def restate_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Tabl
 
 
 def weakness(own: Check, inherited: Check) -> str:
-    """The clause by which a table's CHECK promises less than its parent's; '' if there is none."""
+    """The clause that makes a table's CHECK weaker than its parent's, or '' if there is none."""
     if inherited.enforced and not own.enforced:
         return "NOT ENFORCED"
     return "NOT VALID" if inherited.validated and not own.validated else ""
@@ -428,9 +430,9 @@ def _conflict(table: Table, own: Check, reason: str) -> QueryError:
 
 
 def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
-    """The table's CHECK that also stands for another of the same name, where one of the two is inherited.
+    """Check that the table's CHECK can be merged with `other` of the same name, where one of them is inherited.
 
-    Raises: 42710 when they differ, 42P17 when one of them would not hold for all rows and children.
+    Returns the table's CHECK. Raises: 42710 if they differ; 42P17 if one would not hold for all rows and children.
     """
     own = next((check for check in table.checks if check.name == other.name), None)
     if own is None or not expressions.are_alike(ddl, table, own.expression, other.expression):
@@ -450,7 +452,7 @@ def _free(wanted: Iterable[str], used: set[str]) -> str:
 
 
 async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras) -> Table:
-    """The table with a foreign key; its target is put into `extras`. Raises: 42830, 42804, 42P01, 42703."""
+    """Add a foreign key, and record the updated target in `extras`. Raises: 42830, 42804, 42P01, 42703."""
     columns = [_referencing_column(table, name) for name in wanted.columns]
     target = _target(ddl, table, wanted, extras)
     if target.temporary_session != table.temporary_session:

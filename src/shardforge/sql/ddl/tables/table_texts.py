@@ -1,4 +1,4 @@
-"""The stored expressions of a table, written again after something that they name has changed."""
+"""Rewrites a table's stored expressions after a column or row type that they reference has changed."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from shardforge.sql.ddl.context import Ddl
 
 
 def retexted(ddl: Ddl, old: Table, new: Table, change: expressions.Change | None = None) -> Table:
-    """`new` with its stored expressions written over its own column names, and with the nodes that `change` gives."""
+    """Return `new` with its expressions rewritten to its column names, and with `change` applied to their nodes."""
 
     def text(stored: str, place: Place) -> str:
-        if place.table is None:  # a default has no columns
+        if place.table is None:  # a default references no columns
             return stored
         return expressions.rewritten(ddl, old, new, stored, change, of_trigger=place.of_trigger, type_oid=place.type)
 

@@ -1,4 +1,8 @@
-"""What a table records about the form of its keys: above all the order of texts, also for its stored expressions."""
+"""Fills in the descriptor fields that record how a table's keys and stored expression results were produced.
+
+The main one is the collation order of text, for both keys and stored expressions. The others are the revision of the
+key encoding and the `Semantics` of the functions used, from which stale keys and values are detected later.
+"""
 
 from __future__ import annotations
 
@@ -29,25 +33,25 @@ from shardforge.sql.types.collation.values import names_in
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
-    """The deterministic order that a column of an index asks for."""
+    """The deterministic collation order that an index column requires."""
     if part.operator_class.endswith("_pattern_ops"):
         return ""
     return column_order(part.collation or collation_below(table, part), part.type_oid, ddl.catalog.database.text_order)
 
 
 def new_key_revision(ddl: Ddl) -> int:
-    """The `key_revision` for new keys whose encoding a release has changed."""
+    """The `key_revision` to record for new keys of a type whose encoding has changed between releases."""
     return storable_revision(ddl.store.coordinator.cluster_version)
 
 
 def with_key_revision(ddl: Ddl, part: IndexColumn) -> IndexColumn:
-    """A column of an index with the encoding of new keys."""
+    """Return an index column marked with the current key encoding."""
     part = replace(part, key_revision=0)
     return replace(part, key_revision=new_key_revision(ddl)) if part.has_older_keys else part
 
 
 def with_new_row_keys(ddl: Ddl, table: Table, primary: Index) -> Index:
-    """A table's primary index with the encoding of new keys. Row numbers record that of a shard key outside them."""
+    """Mark a primary index with the current key encoding. A row number records it for a shard key outside the index."""
     primary = replace(primary, columns=tuple(with_key_revision(ddl, part) for part in primary.columns))
     if not has_older_row_keys(replace(table, indexes=(primary,))):
         return primary
@@ -56,14 +60,14 @@ def with_new_row_keys(ddl: Ddl, table: Table, primary: Index) -> Index:
 
 
 def new_semantics(ddl: Ddl, table: Table, part: Index | Column | Table) -> Semantics | None:
-    """The record for results of a part's expressions that are computed now."""
+    """The `Semantics` to record for values that are computed now from the expressions of `part`."""
     if not storable_revision(ddl.store.coordinator.cluster_version):
         return None
     return staleness.record_for(ddl.catalog, table, staleness.expressions_of(part))
 
 
 def with_new_records(ddl: Ddl, table: Table, partitioning: Partitioning) -> Partitioning:
-    """A partition key whose bounds are encoded now, and whose expressions place rows by today's results."""
+    """Mark a partition key with the current key encoding and the current semantics of its expressions."""
     revision = new_key_revision(ddl)
     columns = tuple(replace(one, key_revision=revision) if one.has_older_keys else one for one in partitioning.columns)
     semantics = new_semantics(ddl, table, replace(table, partitioning=partitioning))
@@ -71,7 +75,7 @@ def with_new_records(ddl: Ddl, table: Table, partitioning: Partitioning) -> Part
 
 
 def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree") -> IndexColumn:
-    """A column of an index, with the keys that new entries have."""
+    """Return an index column with the collation order and key encoding that new entries use."""
     collation, part = part.collation or collation_below(table, part), with_key_revision(ddl, part)
     is_loose = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
     if is_loose:
@@ -82,7 +86,7 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
 
 
 def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
-    """Raises: 0A000 for a constraint that would have to compare by a nondeterministic collation, and cannot."""
+    """Raise 0A000 for a constraint that cannot support the nondeterministic collation of its columns."""
     if (
         index.name
         and (index.admits_once or index.exclusion)
@@ -101,14 +105,14 @@ def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
 
 
 def _has_loose_field(ddl: Ddl, types: Iterable[int]) -> bool:
-    """Whether a row among these types has a nondeterministic collation at any depth. Keys have the bytes of rows."""
+    """Whether any of these row types contains a nondeterministic collation at any depth. Keys compare rows bytewise."""
     rows = [ddl.catalog.row_type(oid & ~1) for oid in types if oid in RECORD_OIDS]
     fields = [field for row in rows if row is not None for field in fields_of(row)]
     return any(is_nondeterministic(field.collation) or _has_loose_field(ddl, (field.type_oid,)) for field in fields)
 
 
 def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
-    """The recorded orders of ICU that the expressions and the predicate of an index use at this node."""
+    """The ICU orders that an index's expressions and predicate use on this node, in their recorded form."""
     found: set[str] = set()
     for text in expressions_of(index):
         for node in walk.nodes(expressions.bind(ddl, table, text)):
@@ -120,7 +124,7 @@ def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
 
 
 def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
-    """An index whose entries are written anew, with the orders, the groups and the library that they get."""
+    """Return an index with the orders, grouping and library that its entries get when they are written now."""
     if not index.name:
         return with_new_row_keys(ddl, table, index)
     grouped = _place_to_group(ddl, table, index)
@@ -137,10 +141,10 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
 
 
 def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
-    """The first column of networks or ranges, in an index of a method that people choose to search among those."""
+    """The position of the first network or range column of a GiST, SP-GiST or BRIN index. Entries are grouped by it."""
     if index.method not in ("gist", "spgist", "brin"):
         return None
-    guarded = equal_places(index)  # the guards of an exclusion constraint must not depend on the form of its index
+    guarded = equal_places(index)  # an exclusion constraint's guard keys must not depend on the index layout
     for place, part in enumerate(index.columns):
         if has_regions(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
             return place
@@ -155,7 +159,7 @@ def _wants_sorted_terms(ddl: Ddl, index: Index, part: IndexColumn) -> bool:
 
 
 def with_placement(table: Table, index: Index) -> Index:
-    """An index whose new entries are `scattered` if texts that it takes for equal may be different shard keys."""
+    """Mark an index as `scattered` if strings that it considers equal may be different shard keys."""
     return replace(index, scattered=is_misplaced(table, replace(index, scattered=False)))
 
 
@@ -166,20 +170,20 @@ def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:
 
 
 def with_text_order(ddl: Ddl, before: Table, after: Table) -> Table:
-    """A table after a new definition. It gets a `text_order` when that first matters, unless it did before."""
+    """Return `after`, with a `text_order` if this change is the first to make its expressions depend on one."""
     if after.text_order is not None:
         return after
     return replace(after, text_order="") if _matters(ddl, after) and not _matters(ddl, before) else after
 
 
 def _matters(ddl: Ddl, table: Table) -> bool:
-    """Whether a stored expression would mean something else with a `text_order`."""
+    """Whether setting `text_order` would change the meaning of a stored expression."""
     other = replace(table, text_order="")
     return any(expressions.bind(ddl, table, text) != expressions.bind(ddl, other, text) for text in _collated(table))
 
 
 def _collated(table: Table) -> list[str]:
-    """The stored expressions in which a collation may count."""
+    """The stored expressions that a collation may affect."""
     parts = [part for index in table.indexes for part in index.columns]
     texts = [
         *(column.generated for column in table.columns if not column.dropped),

@@ -1,6 +1,8 @@
-"""TRUNCATE: a new, empty storage for each table; the old rows are removed once the transaction commits.
+"""Implements TRUNCATE, which gives each table a new, empty storage. The old rows are deleted after commit.
 
-A table that has nothing stored stays as it is, and so do its plans. Test suites truncate all tables after each test.
+A table with no stored data is left unchanged, so its cached plans stay valid. This matters because application test
+suites truncate all tables after each test.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
 """
 
@@ -67,7 +69,7 @@ async def truncate(ddl: Ddl, node: Node) -> str:
 
 
 async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
-    """Add the partitions of a table, which hold its rows, or its descendants."""
+    """Lock and add a table's partitions or inheritance descendants, recursively."""
     for partition in (*partitions_of(ddl.catalog, table), *children_of(ddl.catalog, table)):
         if partition.id not in tables and not is_private(ddl.catalog, partition, ddl.search_path):
             tables[partition.id] = await ddl.lock_exclusively(partition)
@@ -75,17 +77,17 @@ async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
 
 
 def _triggers(ddl: Ddl, tables: Iterable[Table]) -> list[Triggers]:
-    """The triggers of those of the tables that have some."""
+    """The triggers of each table that has any."""
     found = (triggers_of(table, ddl.catalog.qualified_name(table)[0], {}) for table in tables)
     return [triggers for triggers in found if triggers is not None]
 
 
 async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> None:
-    """Add the tables that reference these under CASCADE; 0A000 without."""
+    """Add the tables that reference these, with CASCADE. Without it, raise 0A000 if there are any."""
     waiting = list(tables.values())
     while waiting:
         target = waiting.pop(0)
-        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]  # a reference may be to their rows too
+        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]  # keys to ancestors also reference it
         for oid in dict.fromkeys(oid for table in above if table is not None for oid in table.referenced_by):
             other = ddl.catalog.table_by_id(oid)
             if other is None or oid in tables:
@@ -99,38 +101,38 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
                 )
             ddl.notice(f'truncate cascades to table "{visible_name(ddl, other)}"')
             found: dict[int, Table] = {oid: await ddl.lock_exclusively(other)}
-            if other.partitioning is not None:  # children do not inherit a foreign key
+            if other.partitioning is not None:  # inheritance children do not inherit foreign keys
                 await _partitions(ddl, found, other)
             waiting += [table for oid, table in found.items() if oid not in tables]
             tables |= found
 
 
 async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
-    """Whether a new storage would change nothing for a table that the transaction has locked exclusively."""
+    """Whether truncating a table would be a no-op. The transaction must have locked it exclusively."""
     spaces, coordinator = [IndexSpace(table, index) for index in table.indexes], ddl.store.coordinator
     if any(space.place() is not None for space in spaces):
-        return False  # its rows lie among those of other tables
+        return False  # its rows are interleaved with those of other tables
     if ddl.transaction.streamed is not None or coordinator.frozen:
-        return False  # loaded rows are not readable before COMMIT, and a damaged shard may hide some
+        return False  # loaded rows are unreadable before COMMIT, and a corrupt shard may hide rows
     if any(published(ddl.catalog, one, table) is not None for one in publications(ddl.catalog)):
-        return False  # a subscriber may have rows of its own
+        return False  # a subscriber may have its own rows
     try:
-        # Old versions count, as an older snapshot may see them. Only the scan waits for commits under way.
-        # After a recovery, an entry may be there without its row, so all indexes are asked.
+        # Old versions count, because an older snapshot may see them. Only the scan waits for in-flight commits. Check
+        # all indexes, because after a recovery an entry may exist without its row.
         stored = await amount_in(coordinator, sorted({span for one in spaces for span in one.storage()}), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
-    except StorageError, ConsensusError, NoLeaderError:  # a new storage needs none of the table's shards
+    except StorageError, ConsensusError, NoLeaderError:  # truncating works without the table's shards
         return False
 
 
 async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
-    """ON COMMIT DELETE ROWS: of this table alone, and without its triggers."""
+    """Apply ON COMMIT DELETE ROWS to this table only, without firing its triggers."""
     ddl = Ddl(ctx)
     await empty(ddl, await ddl.lock_exclusively(table))
 
 
 async def empty(ddl: Ddl, table: Table) -> Table:
-    """Give the table a new storage without rows."""
+    """Give the table a new, empty storage."""
     await ddl.mark_dropped(table)
     epoch, version = table.epoch + 1, table.version + 1
     changed = replace(table, storage_id=await ddl.new_oid(), epoch=epoch, truncated_epoch=epoch, version=version)

@@ -1,4 +1,4 @@
-"""Typed tables (CREATE TABLE ... OF): tables that have the columns of a composite type, and change only with it.
+"""Implements typed tables (CREATE TABLE ... OF), whose columns come from a composite type and change only with it.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecAddOf, find_typed_table_dependencies).
 """
@@ -26,7 +26,7 @@ _OF_THE_TYPE: Final = {
 
 
 async def table_type(ddl: Ddl, node: Node) -> CompositeType:
-    """The type that OF names, locked so that it keeps its attributes. Raises: 42704, 42809, 42501."""
+    """Resolve the type that OF names and lock it against attribute changes. Raises: 42704, 42809, 42501."""
     written = type_name(ddl, node)
     found = None if written.domain else ddl.catalog.row_type(written.oid)
     if not isinstance(found, CompositeType):
@@ -44,7 +44,7 @@ def check_commands(table: Table, commands: Iterable[Node]) -> None:
 
 
 def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Table]:
-    """The typed tables that change with a type. Raises: 2BP01 when there are some, and CASCADE is not given."""
+    """The typed tables that must change along with a type. Raises: 2BP01 if there are any, unless CASCADE is given."""
     tables = [
         one for one in Mentions(ddl.catalog).relations(found.id) if isinstance(one, Table) and one.of_type == found.id
     ]
@@ -58,7 +58,7 @@ def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Ta
 
 
 async def add_type(ddl: Ddl, table: Table, command: Node) -> Table:
-    """ALTER TABLE ... OF: the table has the type's columns, in their order. Raises: 42804, 42809."""
+    """Execute ALTER TABLE ... OF. The table's columns must match the type's, in order. Raises: 42804, 42809."""
     found = await table_type(ddl, command["def"]["TypeName"])
     if table.bound is not None or (table.inheritance is not None and table.inheritance.parents):
         raise QueryError("typed tables cannot inherit", "42809")

@@ -1,7 +1,9 @@
-"""The consequences of new fields of a row type that is in use: a composite type, or that of a table or view.
+"""Updates the objects that use a row type when its fields change.
 
-A stored value says which fields it has. So the tables with such values are written again, under their exclusive locks.
-Their defaults, checks and index expressions follow the new fields, unless they name one that goes.
+The row type may be a composite type or that of a table or view. Each stored value records its own fields, so tables
+that contain such values are rewritten under exclusive locks. Their defaults, checks and index expressions are adapted
+to the new fields. The change is rejected if one of them references a dropped field.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (find_composite_type_dependencies).
 """
 
@@ -39,27 +41,27 @@ from shardforge.sql.types.values import Record
 
 
 class _Attributes:
-    """The attributes of a type before and after a change."""
+    """Maps values and expressions of a type from its old attributes to its new ones."""
 
     def __init__(self, found: RowType, columns: tuple[Column, ...]) -> None:
         self._oid = found.type_oid
         self._before = fields_of(found)
         before = {column.id: place for place, column in enumerate(self._before)}
         self._sources = [before.get(column.id) for column in columns]
-        """For each attribute, where an old value has it."""
+        """For each new attribute, its position in an old value, or None if it was added."""
         self._types = tuple(column.type_oid for column in columns)
         self._names = tuple(column.name for column in columns)
 
     def record(self, value: Record, oid: int) -> Record:
-        """A value with the new attributes, if it is of the type."""
+        """Convert a value to the new attributes if it is of this type."""
         if oid != self._oid:
             return value
         return Record([None if place is None else value[place] for place in self._sources], self._types, self._names)
 
     def node(self, node: Any) -> tree.Expression | None:
-        """An expression that makes or reads such a value. Raises: 0A000 where it reads an attribute that goes."""
+        """Adapt an expression node that builds or reads such a value. Raises: 0A000 if it reads a dropped attribute."""
         if isinstance(node, tree.FieldChecks) or isinstance(getattr(node, "element", None), tree.FieldChecks):
-            unchecked: tree.Expression = walk.rewrite(node.arg, self.node)  # binding the text adds them again
+            unchecked: tree.Expression = walk.rewrite(node.arg, self.node)  # rebinding the text adds the checks again
             return unchecked
         if isinstance(node, tree.RowExpr) and node.type == self._oid and not node.whole:
             args = tuple(
@@ -71,8 +73,8 @@ class _Attributes:
             if node.offset not in self._sources:
                 name = self._before[node.offset].name
                 raise unsupported(
-                    f'dropping attribute "{name}" while a constraint, index or generated column names it',
-                    hint="Drop that first.",
+                    f'dropping attribute "{name}" while a constraint, index or generated column references it',
+                    hint="Drop that object first.",
                 )
             return replace_fields(node, arg=walk.rewrite(node.arg, self.node), offset=self._sources.index(node.offset))
         return None
@@ -91,7 +93,7 @@ def _columns(table: Table, using: set[int]) -> list[Column]:
 
 
 def refuse_stored(ddl: Ddl, found: RowType) -> None:
-    """0A000 when a table has values of the type."""
+    """Raise 0A000 if any table stores values of the type."""
     using = _using(ddl, found)
     what = "it" if isinstance(found, CompositeType) else "its row type"
     for table in Mentions(ddl.catalog).tables(using):
@@ -115,9 +117,9 @@ def check_not_member(ddl: Ddl, found: RowType, columns: Sequence[Column]) -> Non
 
 @asynccontextmanager
 async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -> AsyncIterator[None]:
-    """Around the change that gives a locked type, table or view these fields: its stored values get them too.
+    """Wrap a change to the fields of a locked type, table or view, and convert its stored values afterwards.
 
-    A field with a new id is NULL in the values that there are.
+    A field with a new id is NULL in existing values.
     """
     using = _using(ddl, found)
     types = types_of if isinstance(found, CompositeType) else row_types_of
@@ -129,7 +131,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     tables = [await ddl.lock_exclusively(table) for table in sorted(users, key=lambda table: table.id)]
     for what in _unchangeable(ddl, found, using, tables):
         hint = "Drop it and create it again afterwards."
-        raise unsupported(f'altering {_word(found)} "{found.name}" while {what} may name it', hint=hint)
+        raise unsupported(f'altering {_word(found)} "{found.name}" while {what} may reference it', hint=hint)
     changed = [_with_expressions(ddl, table, table, attributes) for table in tables]
     routines = [
         await _with_defaults(ddl, routine, attributes)
@@ -137,7 +139,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
         if any(map(_may_have_rows, expressions_of(routine)))
     ]
     yield
-    with ddl.permitted():  # the tables and routines may be others'
+    with ddl.permitted():  # other roles may own the tables and routines
         for routine in routines:
             await ddl.revise(routine)
         for old, new in zip(tables, changed, strict=True):
@@ -151,7 +153,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
 
 
 def _value(ddl: Ddl, table: Table, column: Column, attributes: _Attributes) -> Evaluate:
-    """A column's value with the new attributes. Its domain is tested again."""
+    """Return a function that converts a column's value to the new attributes and rechecks its domain."""
     place = stored_positions(table)[column.id]
 
     def changed(row: Row) -> Any:
@@ -170,7 +172,7 @@ def _value(ddl: Ddl, table: Table, column: Column, attributes: _Attributes) -> E
 
 
 def with_own_rows(ddl: Ddl, old: Table, new: Table) -> Table:
-    """A table that gains or loses a column, with the new fields in the expressions that build its own row type."""
+    """After adding or dropping a column, adapt the table's expressions that build values of its own row type."""
     conditions = (types_named(trigger.condition or "") for trigger in old.triggers)
     if old.type_oid not in row_types_of(old).union(*conditions):
         return new
@@ -202,7 +204,7 @@ async def _with_defaults(ddl: Ddl, routine: Routine, attributes: _Attributes) ->
 
 
 def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]) -> Iterator[str]:
-    """The definitions stored as text that may make or read values of these types, and are not rewritten."""
+    """Describe the stored definitions that may build or read values of these types but cannot be rewritten."""
     columns = {(table.id, column.id) for table in tables for column in _columns(table, using)}
 
     def uses(query: View | Rule) -> bool:
@@ -215,7 +217,7 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
         )
 
     mentions, named = Mentions(ddl.catalog), [*using, *(table.id for table in tables)]
-    if isinstance(found, CompositeType):  # a query of 0.5.0 does not tell which attributes it reads
+    if isinstance(found, CompositeType):  # queries stored by 0.5.0 do not record the attributes they read
         yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
         yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))
         yield from (f'policy "{policy.name}"' for _, policy, query in mentions.policies(*named) if uses(query))

@@ -1,4 +1,6 @@
-"""CREATE CAST and DROP CAST. A cast is kept with the function that it calls, one through text with `textin`.
+"""Implements CREATE CAST and DROP CAST.
+
+A cast is stored in the descriptor of the function that it calls. A cast without a function is stored with `textin`.
 
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c (CreateCast).
 """
@@ -30,7 +32,10 @@ _TEXTIN: Final = 46
 
 
 def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
-    """The types as they are written. No value has a domain for its type, so a cast of one is never chosen."""
+    """Resolve the source and target types, keeping domains.
+
+    Values carry base types, so a domain's cast is never used.
+    """
     source, target = type_name(ddl, first["TypeName"]), type_name(ddl, second["TypeName"])
     return source.domain or source.oid, target.domain or target.oid
 
@@ -54,7 +59,7 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     if source == target and method != "f":
         raise QueryError("source data type and target data type are the same", "42P17")
     if method == "f" and target == oids.JSON and _is_cast_by_to_json(source):
-        hint = "PostgreSQL's to_json and its kin would use this cast. Cast to jsonb instead, or call the function."
+        hint = "PostgreSQL's JSON functions would use this cast. Cast to jsonb instead, or call the function."
         raise unsupported(f"a cast from type {shown} by a function", hint=hint)
     if method == "b":
         _check_same_form(ddl, source, target)
@@ -65,19 +70,19 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
 
 
 def _is_fixed(source: int, target: int) -> bool:
-    """Whether a built-in cast is in the way. One that came after PostgreSQL 15 gives way to the user's."""
+    """Whether a built-in cast prevents a user-defined one. Casts added after PostgreSQL 15 can be overridden."""
     row = pgdata.casts().get((source, target))
     return row is not None and not pgdata.is_newer(row.oid)
 
 
 def _is_cast_by_to_json(source: int) -> bool:
-    """Source: PostgreSQL 15, src/backend/utils/adt/json.c (json_categorize_type)."""
+    """Whether to_json would use a cast from this type. Source: PostgreSQL 15, json.c (json_categorize_type)."""
     is_built_in = source < FIRST_USER_OID and not pgdata.extension_of(source)
     return not (is_built_in or source in DOMAIN_OIDS or is_array(source) or is_row_type(source))
 
 
 def _check_owner(ddl: Ddl, source: int, target: int) -> None:
-    """42501 unless one of the types is the user's."""
+    """Raise 42501 unless the user owns at least one of the two types."""
     access, ends = ddl.ctx.access, (source, target)
     if access is not None and not any((found := ddl.catalog.type_by_id(oid)) and access.owns(found) for oid in ends):
         names = " or type ".join(shown_type(ddl, oid) for oid in ends)
@@ -117,7 +122,7 @@ def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
 
 
 def altered_cast(ddl: Ddl, node: Node) -> Cast | None:
-    """The user's cast between two types; None for a built-in one. Raises: 42704, 42501."""
+    """Look up a user-defined cast and check ownership. Returns None for a built-in cast. Raises: 42704, 42501."""
     source, target = _types(ddl, *node["List"]["items"])
     found = ddl.catalog.routines.casts.get((source, target))
     if found is None and not _is_fixed(source, target):
@@ -147,7 +152,7 @@ async def drop_cast(ddl: Ddl, node: Node) -> str:
 
 
 async def drop_casts_of(ddl: Ddl, types: list[UserType]) -> None:
-    """Remove the casts from and to types that go."""
+    """Remove the casts from and to types that are being dropped."""
     gone = {found.id for found in types}
     for known, cast in list(ddl.catalog.routines.casts.values()):
         if {base_of(cast.source), base_of(cast.target)} & gone:

@@ -1,4 +1,4 @@
-"""CREATE COLLATION and ALTER COLLATION ... REFRESH VERSION.
+"""Implements CREATE COLLATION and ALTER COLLATION ... REFRESH VERSION.
 
 Source: PostgreSQL 15, src/backend/commands/collationcmds.c.
 """
@@ -57,7 +57,7 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
     if made.provider == "c":
         made = replace(made, order=libc_order(made.locale or "C") or "")
         if made.order.startswith(FOR_LIBC):
-            ddl.notice(f"locale \"{made.locale}\" has ICU's order here, which may differ from the C library's")
+            ddl.notice(f"locale \"{made.locale}\" uses ICU's sort order, which may differ from the C library's")
     if ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7:
         letters = letters_of(made.ctype or "", made.provider, made.locale or "")
         made = replace(made, ascii_letters=letters.ascii_collation)
@@ -79,7 +79,7 @@ def _options(node: Node) -> dict[str, Node]:
 
 
 def _described(given: dict[str, str]) -> Collation:
-    """The collation of these options. Raises: 42601, 42P17, 0A000, 22023."""
+    """Build a collation from its options. Raises: 42601, 42P17, 0A000, 22023."""
     if "locale" in given and not given.keys().isdisjoint(("lc_collate", "lc_ctype")):
         detail = "LOCALE cannot be specified together with LC_COLLATE or LC_CTYPE."
         raise QueryError("conflicting or redundant options", "42601", detail=detail)
@@ -106,13 +106,13 @@ def _described(given: dict[str, str]) -> Collation:
             raise QueryError(f'parameter "{name}" must be specified', "42P17")
         if libc_order(locale) is None:
             raise unsupported(
-                f'locale "{locale}" of the C library', hint="Use provider = icu, which has the order of every language."
+                f'locale "{locale}" of the C library', hint="Use provider = icu, which can sort every language."
             )
     return Collation(0, "", 0, "c", locales[0], locales[1], encoding=UTF8)
 
 
 def _version(collation: Collation) -> str | None:
-    """The version of the rules that ICU has for a collation now. Raises: 22023, 0A000."""
+    """The current version of ICU's rules for a collation. Raises: 22023, 0A000."""
     prefix = "" if collation.deterministic else NONDETERMINISTIC
     return version_of(prefix + (collation.locale or "und")) if collation.provider == "i" else None
 
@@ -123,7 +123,7 @@ async def refresh_version(ddl: Ddl, node: Node) -> str:
     if object_named(ddl.catalog, Collation, names, ddl.search_path).id < FIRST_USER_OID:
         if ddl.ctx.access is not None:
             raise QueryError(f"must be owner of collation {names[-1]}", "42501")
-        ddl.notice("version has not changed")  # a built-in collation always shows the version of the node's library
+        ddl.notice("version has not changed")  # a built-in collation always reports the node's library version
         return "ALTER COLLATION"
     found = await altered_object(ddl, names, Collation)
     now = _version(found)

@@ -1,4 +1,4 @@
-"""Enums, ranges and domains alike: finding the type that a statement names, renaming, moving and owning it, comments.
+"""Implements what all user-defined types share: name lookup, RENAME, SET SCHEMA, OWNER TO and COMMENT.
 
 Source: PostgreSQL 15, src/backend/commands/typecmds.c.
 """
@@ -31,7 +31,7 @@ from shardforge.sql.types.registry import type_by_oid, type_named
 
 
 async def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
-    """Where a new type of that name goes. Raises: 42710, 42501."""
+    """Resolve the name of a new type to (schema, name) and check that it is free. Raises: 42710, 42501."""
     schema_name, name = split_name(ddl, names)
     schema = await schema_or_temporary(ddl, schema_name, name)
     _ensure_free(ddl, schema, name)
@@ -39,7 +39,7 @@ async def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
 
 
 def is_taken(ddl: Ddl, schema: Schema, name: str) -> bool:
-    """Whether a new type may not have the name."""
+    """Whether a name is unavailable for a new type."""
     if ddl.catalog.user_types.is_array_name(schema.id, name):
         return isinstance(ddl.catalog.relation_in(schema, name), Table | View)
     return bool(ddl.catalog.user_type(schema.name, name))
@@ -50,11 +50,11 @@ def _ensure_free(ddl: Ddl, schema: Schema, name: str) -> None:
         raise QueryError(f'type "{name}" already exists', "42710")
 
 
-# ---- finding -------------------------------------------------------------------------------------
+# ---- lookup --------------------------------------------------------------------------------------
 
 
 def type_oid(ddl: Ddl, names: Sequence[str]) -> int:
-    """The type of that name; 0 for none."""
+    """Resolve a type name to an oid, or 0 if there is no such type."""
     schema, name = split_name(ddl, names)
     found = type_named(name) if schema in (None, "pg_catalog") else None
     if found is not None:
@@ -69,7 +69,7 @@ def _missing(names: Sequence[str]) -> QueryError:
 
 
 def shown_type(ddl: Ddl, oid: int) -> str:
-    """A type's name as messages have it."""
+    """Format a type's name for a message."""
     row = ddl.catalog.row_type(oid)
     if row is not None:
         return row.name
@@ -80,31 +80,31 @@ def shown_type(ddl: Ddl, oid: int) -> str:
 
 
 def require_type(ddl: Ddl, names: Sequence[str]) -> None:
-    """42704 unless there is a type of that name."""
+    """Raise 42704 unless a type with this name exists."""
     if not type_oid(ddl, names):
         raise _missing(names)
 
 
 def own_type_named(ddl: Ddl, names: Sequence[str]) -> UserType:
-    """The enum or domain of that name. Raises: 42704, 0A000 for another kind of type."""
+    """Resolve a user-defined type. Raises: 42704; 0A000 for a built-in type or a relation's row type."""
     require_type(ddl, names)
     found = ddl.catalog.type_by_id(type_oid(ddl, names))
     if found is None:
-        raise unsupported("GRANT on a type of PostgreSQL, or on a row type")
+        raise unsupported("GRANT on a built-in type or a row type")
     return _changeable(found)
 
 
 def _changeable(found: UserType) -> UserType:
     """Raises: 42501 for a domain of information_schema."""
     if found in INFORMATION_DOMAINS:
-        raise QueryError(f'permission denied: "{found.name}" is a type of the system', "42501")
+        raise QueryError(f'permission denied: "{found.name}" is a system type', "42501")
     return found
 
 
 async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
     ddl: Ddl, names: Sequence[str], kind: type[Kind] | None = None
 ) -> Kind:
-    """The enum or domain that an ALTER or COMMENT names, locked. Raises: 42704, 42809, 0A000."""
+    """Resolve and lock the user-defined type that an ALTER or COMMENT names. Raises: 42704, 42809, 0A000."""
     oid = type_oid(ddl, names)
     if not oid:
         raise _missing(names)
@@ -128,7 +128,7 @@ async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
 
 
 def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> UserType | None:
-    """The type of DROP TYPE or DROP DOMAIN; None and a notice if it is missing and `missing_ok`.
+    """Resolve the target of DROP TYPE or DROP DOMAIN. With `missing_ok`, a missing one yields a notice and None.
 
     Raises: 42704, 42809, 2BP01.
     """
@@ -165,7 +165,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
     return _changeable(found)
 
 
-# ---- the type itself -----------------------------------------------------------------------------
+# ---- changing a type -----------------------------------------------------------------------------
 
 
 def composites_over(ddl: Ddl, types: set[int]) -> set[int]:

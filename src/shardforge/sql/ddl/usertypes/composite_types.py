@@ -1,7 +1,7 @@
-"""CREATE TYPE ... AS (...), and ALTER TYPE of its attributes.
+"""Implements CREATE TYPE ... AS (...), and ALTER TYPE for the attributes of a composite type.
 
-Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineCompositeType),
-tablecmds.c (find_composite_type_dependencies).
+Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineCompositeType), tablecmds.c
+(find_composite_type_dependencies).
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
             wanted = command["def"]["ColumnDef"]
             _ensure_new(found, columns, wanted["colname"])
             columns += (_attribute(ddl, wanted, _free_number(ddl, found, columns)),)
-            if is_nondeterministic(columns[-1].collation):  # a unique index may have the rows by their bytes
+            if is_nondeterministic(columns[-1].collation):  # a unique index may compare these rows bytewise
                 refuse_stored(ddl, found)
             continue
         if kind not in ("AT_DropColumn", "AT_AlterColumnType"):
@@ -106,7 +106,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
 
 
 def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> int:
-    """A number for a new attribute. A dropped one leaves no trace in its type, but definitions may still know it."""
+    """Choose an unused attribute number. A type forgets dropped attributes, but definitions may still record them."""
     known = (number for row in Mentions(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
     return max((*known, *(column.id for column in (*found.columns, *columns))), default=0) + 1
 
@@ -145,7 +145,7 @@ def _ensure_new(found: CompositeType, columns: Sequence[Column], name: str) -> N
 
 
 async def _altered(ddl: Ddl, place: Node) -> CompositeType:
-    """The type, locked. Raises: 42P01, 42809."""
+    """Resolve and lock a composite type. Raises: 42P01, 42809."""
     if not type_oid(ddl, _names(place)):
         raise missing(ddl, place)
     found = await altered_type(ddl, _names(place), None)

@@ -1,8 +1,9 @@
-"""CREATE DOMAIN and ALTER DOMAIN.
+"""Implements CREATE DOMAIN and ALTER DOMAIN.
 
-A column's descriptor has the type below its domain, so rows, keys and plans know nothing of domains; only what is
-stored, or cast, is checked against the rules. A change that adds a rule therefore also changes the tables with such
-columns, and waits for their writers. Readers go on.
+A column's descriptor has the domain's base type, so rows, keys and plans are unaware of domains. A domain's constraints
+are checked only when a value is stored or cast. Adding a constraint therefore also updates the tables that have columns
+of the domain, and waits for their writers. Readers are not blocked.
+
 Source: PostgreSQL 15, src/backend/commands/typecmds.c.
 """
 
@@ -109,7 +110,7 @@ def _default(ddl: Ddl, domain: Domain, node: Node) -> str | None:
 
 
 async def _with_check(ddl: Ddl, domain: Domain, node: Node) -> Domain:
-    """The domain with one more rule. Raises: 42710, 42804, and what binding raises."""
+    """Add a CHECK constraint to a domain. Raises: 42710, 42804, and binding errors."""
     names = {check.name for check in domain.checks}
     name = node.get("conname")
     if name is None:
@@ -193,11 +194,14 @@ async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, te
     await ddl.revise(domain, constraint_comments=comments)
 
 
-# ---- rows that are there -------------------------------------------------------------------------
+# ---- validating existing rows --------------------------------------------------------------------
 
 
 def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]]:
-    """The columns that have values of the domain or of one made of it; whether these are elements or fields."""
+    """Yield (table, column, nested) for columns that use the domain or one derived from it.
+
+    `nested` means that the values are array elements or fields of a composite type.
+    """
     mentions, own, more = Mentions(ddl.catalog), set[int](), {domain.id}
     while more:
         own |= more
@@ -210,7 +214,10 @@ def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]
 
 
 async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
-    """Let a new rule hold for every row from now on; None: NOT NULL. Raises: 23514, 23502, 0A000 inside values."""
+    """Validate a new CHECK, or NOT NULL if `check` is None, and update the tables so that writers enforce it.
+
+    Raises: 23514, 23502; 0A000 if the domain is nested in a stored array or composite value.
+    """
     for found, column, inside in list(_columns_of(ddl, domain)):
         if inside and (check is None or check.validated):
             text = f'cannot alter type "{domain.name}" because column "{found.name}.{column.name}" uses it'

@@ -1,8 +1,9 @@
-"""CREATE TYPE ... AS ENUM and the labels of enums.
+"""Implements CREATE TYPE ... AS ENUM, and adding and renaming enum labels.
 
-A label's value is chosen once and never changes: a new one at the end is one more than the last, one between two others
-lies in the middle of theirs. So keys and rows that hold values stay as they are. Doubles can be halved some fifty times
-at one place; then there is no room (0A000), where PostgreSQL would number its labels anew.
+Each label has a numeric value that never changes, so stored keys and rows never need rewriting. A label appended at the
+end gets the last value plus one, and a label inserted between two others gets their midpoint. A gap between doubles can
+be halved about fifty times. After that the insertion fails with 0A000, whereas PostgreSQL would renumber its labels.
+
 Source: PostgreSQL 15, src/backend/commands/typecmds.c, src/backend/catalog/pg_enum.c.
 """
 
@@ -99,7 +100,7 @@ def _position(enum: Enum, text: str) -> int:
 
 
 def place_of(enum: Enum, neighbor: str | None, *, after: bool) -> tuple[int, float]:
-    """(position among the labels, value) of a new label. Raises: 22023; 0A000 when there is no value between."""
+    """Return (position, numeric value) for a new label. Raises: 22023; 0A000 if no value fits between its neighbors."""
     orders = [label.order for label in enum.labels]
     place = len(orders) if neighbor is None else _position(enum, neighbor) + after
     if not orders:
@@ -126,9 +127,10 @@ def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:
 
 
 def _check_published(ddl: Ddl, enum: Enum, renamed: EnumLabel) -> None:
-    """Raises: 0A000 if subscribers would take a value that the transaction has written for another one.
+    """Raise 0A000 if subscribers would misread a value that this transaction has written.
 
-    Changes are sent with the labels of their commit. An unknown label stops a subscriber, but a reused one corrupts it.
+    Changes are sent with the labels as of commit. An unknown label stops a subscriber, but a reused one corrupts its
+    data.
     """
     committed = ddl.store.current(ddl.catalog.database.name).enum_by_id(enum.id)
     if committed is None or not any(one.name == renamed.name and one.id != renamed.id for one in committed.labels):

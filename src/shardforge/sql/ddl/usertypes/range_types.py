@@ -1,4 +1,4 @@
-"""CREATE TYPE ... AS RANGE.
+"""Implements CREATE TYPE ... AS RANGE.
 
 Source: PostgreSQL 15, src/backend/commands/typecmds.c (DefineRange, makeMultirangeTypeName).
 """
@@ -56,7 +56,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
     if "collation" in given:
         named = check_collation(ddl, {"collname": given["collation"]["names"]}, written.oid)
     if order_of(named) or column_order(named, written.oid, ddl.catalog.database.text_order):
-        raise unsupported("the order of a language in a range type", hint='Say COLLATION = "C".')
+        raise unsupported("a language-specific collation in a range type", hint='Specify COLLATION = "C".')
     oid = range_type_oid(written.oid, await ddl.new_oid())
     if not oid:
         raise unsupported(f"a range type over type {shown}")
@@ -64,7 +64,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
     if "multirange_type_name" in given:
         schema_name, multirange = split_name(ddl, _names(given["multirange_type_name"]))
         if schema_name not in (None, schema.name):
-            raise unsupported("a multirange type in another schema than its range type")
+            raise unsupported("a multirange type in a different schema from its range type")
     else:
         multirange = _multirange_name(name)
     if multirange == name or is_taken(ddl, schema, multirange):
@@ -83,7 +83,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
 
 
 def _given(node: Node) -> dict[str, Any]:
-    """The attributes, each as a TypeName. Raises: 42601."""
+    """Parse the attributes into TypeName nodes by name. Raises: 42601."""
     found: dict[str, Any] = {}
     for item in node["params"]:
         option = item["DefElem"]
@@ -101,7 +101,7 @@ def _names(node: Node) -> list[str]:
 
 
 def _difference(names: list[str], subtype: int) -> int:
-    """The function that says how far two values are apart. Raises: 42883, 0A000 for one of the database's own."""
+    """Resolve the subtype_diff function, which must be built in. Raises: 42883, 42P17."""
     for row in pgdata.procs_named(names[-1]):
         if row.proargtypes == (subtype, subtype):
             if row.prorettype != oids.FLOAT8:

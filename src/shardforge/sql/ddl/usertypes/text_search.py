@@ -1,4 +1,4 @@
-"""CREATE and ALTER TEXT SEARCH CONFIGURATION and DICTIONARY.
+"""Implements CREATE and ALTER for text search configurations and dictionaries.
 
 Source: PostgreSQL 15, src/backend/commands/tsearchcmds.c.
 """
@@ -22,20 +22,20 @@ from shardforge.storage.side_files import read_side_file
 
 _TOKENS: Final = {alias: number for number, alias, _ in TOKENS}
 FILE_BYTES_MAX: Final = 4 << 20
-"""The largest size of a file for a dictionary: it is a part of the catalog."""
+"""Maximum size of a dictionary file. It is limited because the contents are stored in the catalog."""
 _NOT_HERE: Final = ("thesaurus",)
-"""Templates that PostgreSQL has besides."""
+"""PostgreSQL templates that are not implemented."""
 
 
 def option_names(argument: Node) -> list[str]:
-    """The parts of a name that stands for an option's value."""
+    """The parts of a qualified name given as an option's value."""
     if "TypeName" in argument:
         return strings(argument["TypeName"]["names"])
     return [option_text(argument)]
 
 
 def option_text(argument: Node) -> str:
-    """An option's value."""
+    """An option's value as text."""
     ((kind, value),) = argument.items()
     if kind == "TypeName":
         return ".".join(strings(value["names"]))
@@ -43,7 +43,7 @@ def option_text(argument: Node) -> str:
 
 
 def _duplicate(found: NamedObject) -> QueryError:
-    """23505, as PostgreSQL says it of the table that holds such objects."""
+    """Build the 23505 error that PostgreSQL raises from its catalog's unique index for a duplicate name."""
     table, prefix = ("pg_ts_config", "cfg") if isinstance(found, SearchConfiguration) else ("pg_ts_dict", "dict")
     constraint = f"{table}_{prefix}name_index"
     return QueryError(
@@ -163,7 +163,10 @@ async def create_dictionary(ddl: Ddl, node: Node) -> str:
 
 
 async def _files(ddl: Ddl, options: Options) -> Files:
-    """This node's files that the options name. The catalog keeps them, so that all nodes have the same."""
+    """Read the local files that the options name.
+
+    They are stored in the catalog, so that all nodes use the same ones.
+    """
     folder = ddl.ctx.search_files
     names = file_names(options)
     if folder is None or not names:
@@ -176,7 +179,7 @@ async def _files(ddl: Ddl, options: Options) -> Files:
 
 
 def _read(path: Path) -> str:
-    """A file's text. Raises: F0000, 54000."""
+    """Read a dictionary file. Raises: F0000, 54000."""
     if path.stat().st_size > FILE_BYTES_MAX:
         raise QueryError(f'file "{path.name}" is larger than {FILE_BYTES_MAX} bytes', "54000")
     try:
@@ -186,7 +189,7 @@ def _read(path: Path) -> str:
 
 
 def _template(ddl: Ddl, names: list[str]) -> str:
-    """The template of that name: PostgreSQL's own, or that of an extension, in its schema."""
+    """Resolve a template name, which is either built in or belongs to an extension and is in its schema."""
     name, schema = names[-1], names[-2] if len(names) > 1 else None
     owner = ddl.catalog.extensions.owner_of(TEMPLATES.get(name, 0))
     if owner is not None:
@@ -200,7 +203,7 @@ def _template(ddl: Ddl, names: list[str]) -> str:
 
 
 async def alter_dictionary(ddl: Ddl, node: Node) -> str:
-    """ALTER TEXT SEARCH DICTIONARY: an option without a value goes away, and files are read anew."""
+    """Execute ALTER TEXT SEARCH DICTIONARY. An option without a value is removed, and files are read again."""
     found = await altered_object(ddl, strings(node["dictname"]), SearchDictionary)
     options = list(found.options)
     for item in node["options"]:

@@ -1,6 +1,8 @@
-"""Materialized views: tables that keep the rows of a query, filled when they are made and by REFRESH.
+"""Implements materialized views: tables that store the result of a query, filled on creation and by REFRESH.
 
-The session runs the query, as it does for CREATE TABLE AS; here are the table, its locks and what a refresh changes.
+The session runs the query, as it does for CREATE TABLE AS. This module creates and locks the table and applies the
+changes of a refresh.
+
 Source: PostgreSQL 15, src/backend/commands/matview.c.
 """
 
@@ -36,8 +38,11 @@ from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.plan.changes import ChangePlanner
 
 COMPUTED: Final = "computed"
-"""Marks a RangeVar that means the rows of a materialized view's query, or a table as the target that the
-statement which has made or emptied it fills. That takes no INSERT privilege."""
+"""A marker field for a RangeVar.
+
+As a source, the RangeVar then means the result of a materialized view's query. As a target, it means a table that the
+same statement created or emptied, so filling it needs no INSERT privilege.
+"""
 
 
 def computed(catalog: CatalogSnapshot, table: Table) -> Node:
@@ -46,7 +51,7 @@ def computed(catalog: CatalogSnapshot, table: Table) -> Node:
 
 
 async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
-    """The view without rows; None when there is a relation of that name already and may be."""
+    """Create the view without rows. Returns None if IF NOT EXISTS skips it."""
     into = node["into"]
     query, bound = stored_query(ddl, node["query"])
     if uses_temporary(ddl, query):
@@ -63,7 +68,10 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
 
 
 async def begin_refresh(ddl: Ddl, node: Node) -> Table:
-    """The view, locked; with CONCURRENTLY beside its readers, else without rows. Raises: 42P01, 0A000, 55000, 42601."""
+    """Lock a view for REFRESH and empty it. With CONCURRENTLY, it keeps its rows and remains readable.
+
+    Raises: 42P01, 0A000, 55000, 42601.
+    """
     concurrently, without_data = bool(node.get("concurrent")), bool(node.get("skipData"))
     found = find(ddl, node["relation"])
     if found is None:
@@ -78,7 +86,7 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
         raise QueryError("CONCURRENTLY and WITH NO DATA options cannot be used together", "42601")
     if not concurrently:
         await refuse_in_use(ddl, found, "REFRESH MATERIALIZED VIEW")
-        with ddl.permitted():  # MAINTAIN is enough
+        with ddl.permitted():  # the MAINTAIN privilege is sufficient
             table = await empty(ddl, await ddl.lock_exclusively(found))
             return await mark_populated(ddl, table, populated=False)
     table = await ddl.lock(found, TableLockMode.EXCLUSIVE)
@@ -98,12 +106,12 @@ def _identifies_rows(index: Index) -> bool:
 
 
 async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
-    """Whether the view can be read."""
+    """Record whether the view is populated, and therefore readable."""
     return await ddl.revise(table, populated=populated)
 
 
 async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
-    """Delete and insert what makes the difference between the stored rows and these. Raises: 21000, 23505."""
+    """Delete and insert only the rows that differ between the stored contents and `rows`. Raises: 21000, 23505."""
     target, run = Target(ChangePlanner(ddl.catalog).of_table(table)), Run(ddl.ctx.execution, ())
     with closing(run.spools):
         difference = _Difference(target, run.spools)
@@ -123,9 +131,10 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
 
 
 class _Difference:
-    """Compares any number of new rows with the stored ones, by their encodings without the row number.
+    """Computes the difference between new and stored rows by comparing their encodings without the row number.
 
-    Rows with a NULL may repeat. One copy of such a row stays, and the others are written again.
+    It spills to disk, so the number of rows is not limited. Rows that contain a NULL may be duplicates. One copy of
+    such a row is left in place, and the others are rewritten.
     """
 
     def __init__(self, target: Target, spools: Spools) -> None:
@@ -136,7 +145,7 @@ class _Difference:
         self.gone: Sequence[Changed] = []
 
     def add_new(self, rows: Sequence[Row]) -> None:
-        """All new rows come before the stored ones. Raises 21000."""
+        """Add new rows. All of them must be added before any stored rows. Raises: 21000."""
         encoded = [self._writer.encode((*row, 0)) for row in each(rows)]
         distinct = self._wanted.fresh(encoded)
         repeated = list((Counter(encoded) - Counter(distinct)).elements())
@@ -148,7 +157,7 @@ class _Difference:
         yield_point()
 
     def add_stored(self, rows: Sequence[tuple[bytes, Row]]) -> None:
-        """Decide which of these stay. Each comes with its key."""
+        """Add stored rows as (key, row), and collect those to delete in `gone`."""
         keys = {self._writer.encode((*row[:-1], 0)): key for key, row in rows}
         for unwanted in self._wanted.absent(list(keys)):
             del keys[unwanted]
@@ -157,7 +166,7 @@ class _Difference:
         self.gone = self._spools.extended(self.gone, gone)
 
     def missing(self) -> Iterator[list[Row]]:
-        """The rows to insert, a portion at a time."""
+        """Yield the rows to insert, in batches."""
         for some in chain(map(self._kept.absent, portions(self._distinct)), portions(self._repeated)):
             yield_point()
             if some:

@@ -1,4 +1,4 @@
-"""WITH (...) of views, and ALTER VIEW ... SET and RESET.
+"""Parses the WITH (...) options of views, and implements ALTER VIEW ... SET and RESET.
 
 Source: PostgreSQL 15, src/backend/access/common/reloptions.c, src/backend/commands/tablecmds.c (ATExecSetRelOptions).
 """
@@ -22,7 +22,7 @@ _TRUTH: Final = ("true", "false", "yes", "no", "on", "off", "1", "0")
 
 
 def read_view_options(items: list[Node]) -> dict[str, str]:
-    """name -> value of a WITH list. Raises: 22023."""
+    """Parse a WITH list into a dict by name. Raises: 22023."""
     found: dict[str, str] = {}
     for item in items:
         option = item["DefElem"]
@@ -47,7 +47,7 @@ def read_view_options(items: list[Node]) -> dict[str, str]:
 
 
 def with_options(ddl: Ddl, view: View, options: dict[str, str]) -> View:
-    """The view with these options. Raises: 0A000 for a check that its query does not allow."""
+    """Apply options to a view. Raises: 0A000 for a check option if the view is not automatically updatable."""
     check = options.get(_CHECK_OPTION, "")
     if check:
         reason = reason_against(ddl.catalog, select_of(view))

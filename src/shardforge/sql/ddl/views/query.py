@@ -1,4 +1,4 @@
-"""The query of a view, a materialized view or a policy, as the catalog stores it."""
+"""Converts the query of a view, materialized view or policy to the form that the catalog stores."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from shardforge.sql.stored.recording import Recording, written_out
 
 
 def stored_query(ddl: Ddl, query: Node) -> tuple[View, tree.Query]:
-    """A view without a name and without columns, and its bound query."""
+    """Bind a query. Returns its stored form, as a View with no name or columns, and the bound query."""
     _check_kind(query)
     recording = Recording(expressions.environment(ddl))
     own = recording.own(query)
@@ -34,7 +34,7 @@ def stored_query(ddl: Ddl, query: Node) -> tuple[View, tree.Query]:
 
 
 def converted_query(environment: BindEnvironment, view: View) -> View:
-    """A query of an earlier release, with the bindings that its names have now."""
+    """Add bindings to a query stored by an earlier release, resolving its names in the given environment."""
     recording = Recording(environment)
     shared = Shared(recording.environment)
     shared.env.search_path, shared.silent = view.search_path or environment.search_path, 1
@@ -61,7 +61,7 @@ def _with_bindings(view: View, recording: Recording, bound: tree.Query) -> View:
 
 
 def _check_kind(query: Node) -> None:
-    """Raises: 0A000 for what a view's query must not do."""
+    """Raise 0A000 for constructs that are not allowed in a view's query."""
     select = query["SelectStmt"]
     if select.get("intoClause"):
         raise QueryError("views must not contain SELECT INTO", "0A000")

@@ -1,4 +1,4 @@
-"""The condition and the actions of a rule, as the catalog stores them.
+"""Converts the condition and actions of a rule to the form that the catalog stores.
 
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformRuleStmt).
 """
@@ -46,9 +46,9 @@ _NULL: Final[Node] = {"A_Const": {"isnull": True}}
 def with_texts(
     environment: BindEnvironment, relation: Relation, rule: Rule, condition: Node | None, actions: list[Node]
 ) -> Rule:
-    """The rule with this condition and these actions, and with their bindings. Raises what is wrong with them."""
+    """Bind and validate a condition and actions, and return the rule with their stored texts and bindings."""
     recording = Recording(dataclasses.replace(environment, text=""))
-    recording.definition.columns(relation)  # RETURNING counts their places
+    recording.definition.columns(relation)  # RETURNING matches them by position
     where = None if condition is None else deparse_expression(_part(recording, relation, rule.event, condition))
     texts = tuple(deparse_statement(_part(recording, relation, rule.event, action)) for action in actions)
     uses = recording.uses()
@@ -64,7 +64,7 @@ def with_texts(
 
 
 def converted_rule(environment: BindEnvironment, relation: Relation, rule: Rule) -> Rule:
-    """A rule of an earlier release, with the bindings that its names have now."""
+    """Add bindings to a rule stored by an earlier release, resolving its names in the given environment."""
     condition = None if rule.condition is None else parse_expression(rule.condition)
     return with_texts(environment, relation, rule, condition, list(map(parse_query, rule.actions)))
 
@@ -87,7 +87,7 @@ def _part(recording: Recording, relation: Relation, event: str, node: Node) -> N
 
 
 def _as_rows(node: Any, side: str, relation: Relation) -> Any:
-    """The tree with `old.*` for `old`, under a cast so that no list expands it."""
+    """Replace each bare `old` (or `new`) with `old.*`, under a cast so that it is not expanded in a list."""
     if isinstance(node, list):
         return [_as_rows(item, side, relation) for item in node]
     if not isinstance(node, dict):
@@ -98,7 +98,7 @@ def _as_rows(node: Any, side: str, relation: Relation) -> Any:
 
 
 def _rows(relation: Relation, event: str, *, bare: bool) -> Node:
-    """A query with the columns of `old` and `new`. With `bare`, each is also there under its own name."""
+    """Build a query with the columns of `old` and `new`. With `bare`, each also appears under its unqualified name."""
     columns = [
         target(typed(_NULL, column), name)
         for side in _SIDES[event]
@@ -109,7 +109,7 @@ def _rows(relation: Relation, event: str, *, bare: bool) -> Node:
 
 
 def _condition(recording: Recording, relation: Relation, event: str, node: Node) -> Node:
-    """A plain `x` means `old.x` or `new.x`. Raises: 42702 for it in a rule for UPDATE."""
+    """Bind a rule's condition. A bare `x` means `old.x` or `new.x`, which is ambiguous (42702) in an UPDATE rule."""
     tree: Node = replaced(node, recording.definition, relation, of_rows, _SIDES[event])
     recording.bind({"SelectStmt": select([], [subquery(_rows(relation, event, bare=True), ROWS)], [tree])})
     assert recording.environment.meanings is not None, "it was bound as a definition"
@@ -137,7 +137,7 @@ def _refuse_in_with(side: str, _column: str) -> Node:
 
 
 def _with_columns(environment: BindEnvironment, node: Node) -> Node:
-    """An INSERT with the names of the columns that its VALUES are for."""
+    """Add an explicit column list to an INSERT ... VALUES that has none."""
     found = relation_of(environment.catalog, node["relation"], environment.search_path)
     lists = node.get("selectStmt", {}).get("SelectStmt", {}).get("valuesLists")
     if "cols" in node or lists is None or not isinstance(found, Table | View):
@@ -147,7 +147,7 @@ def _with_columns(environment: BindEnvironment, node: Node) -> Node:
 
 
 def _check_returning(relation: Relation, returned: Sequence[Any]) -> None:
-    """Raises: 42P17 unless what comes back are rows of the relation."""
+    """Raise 42P17 unless the RETURNING list matches the relation's columns."""
     columns = shown_columns(relation)
     if len(returned) != len(columns):
         few = "few" if len(returned) < len(columns) else "many"

@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP RULE.
+"""Implements CREATE, ALTER and DROP RULE.
 
 Source: PostgreSQL 15, src/backend/rewrite/rewriteDefine.c, src/backend/parser/parse_utilcmd.c (transformRuleStmt).
 """
@@ -21,7 +21,7 @@ from shardforge.sql.ddl.views.rule_texts import with_texts
 
 Relation = Table | View
 _OF_VIEW: Final = "_RETURN"
-"""The rule by which the catalog shows the query of a view."""
+"""The name of the rule under which the catalog shows a view's query."""
 _EVENTS: Final = {"CMD_INSERT": INSERT, "CMD_UPDATE": UPDATE, "CMD_DELETE": DELETE}
 ENABLED: Final = {
     "AT_EnableRule": "O",

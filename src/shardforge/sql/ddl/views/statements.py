@@ -1,4 +1,4 @@
-"""CREATE VIEW: the query is bound once, for its columns and for the meanings of its names.
+"""Implements CREATE VIEW. The query is bound once, to determine its columns and resolve its names.
 
 Source: PostgreSQL 15, src/backend/commands/view.c.
 """
@@ -124,7 +124,7 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
 
 
 def _with_defaults(columns: tuple[Column, ...], old: tuple[Column, ...]) -> tuple[Column, ...]:
-    """The columns with the defaults that a view keeps when its query is replaced."""
+    """Carry the old column defaults over to a view whose query is being replaced."""
     known = {column.id: column.default for column in old}
     return tuple(replace(column, default=known.get(column.id)) for column in columns)
 
@@ -143,7 +143,7 @@ def _all_used(ddl: Ddl, view: View) -> set[int]:
 
 
 def _collation_now(ddl: Ddl, view: View, column: Column) -> str | None:
-    """The collation of a view's column. An older view may lack one that is derived from its query now."""
+    """The collation of a view's column, derived from the query if an older release did not record one."""
     if column.collation:
         return column.collation
     shared = Shared(environment(ddl).for_definition())
@@ -151,7 +151,7 @@ def _collation_now(ddl: Ddl, view: View, column: Column) -> str | None:
 
 
 def _check_replacement(ddl: Ddl, old: View, new: View) -> None:
-    """A replaced view keeps its columns; new ones may follow. Raises: 42P16."""
+    """Check that a replacement keeps the view's columns, and only appends new ones. Raises: 42P16."""
     if len(new.columns) < len(old.columns):
         raise QueryError("cannot drop columns from view", "42P16")
     for before, after in zip(old.columns, new.columns, strict=False):
@@ -161,7 +161,7 @@ def _check_replacement(ddl: Ddl, old: View, new: View) -> None:
                 "42P16",
                 hint="Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.",
             )
-        domain = after.domain if before.domain and after.domain else before.domain  # older views lack theirs
+        domain = after.domain if before.domain and after.domain else before.domain  # older views record no domains
         if (before.type_oid, before.typmod, before.domain) != (after.type_oid, after.typmod, domain):
             was, now = (
                 declared_name(c.domain or c.type_oid, c.typmod, ddl.catalog, ddl.search_path) for c in (before, after)
