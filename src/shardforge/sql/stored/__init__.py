@@ -1,11 +1,11 @@
-"""Conversion between definitions and their SQL text, both as the catalog stores it and as users read it.
+"""Converts between definitions and SQL text, both the text that the catalog stores and the text that users see.
 
-Descriptors keep text with its bindings, which `recording` and `expressions` make. `former` has the spelling of release
-0.6.0. `shown`, `definitions` and `printer` turn stored text into the output of pg_get_constraintdef, pg_get_viewdef and
-similar functions. `rules` applies rewrite rules to parse trees.
+Descriptors store text together with its bindings, which `recording` and `expressions` produce. `former` handles the
+legacy format of release 0.6.0. `shown`, `definitions` and `printer` turn stored text into the output of
+pg_get_constraintdef, pg_get_viewdef and similar functions. `rules` applies rewrite rules to parse trees.
 
-`references` declares every oid in a descriptor and in its texts. A restore or a copy of a database gets new ones, in
-its descriptors from `numbers`, and in its keys and rows from `copied_pairs`.
+`references` declares every oid in a descriptor and in its stored text. A restore or a database copy assigns new oids.
+`numbers` rewrites them in descriptors, and `copied_pairs` in keys and rows.
 """
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # the alarm may interrupt it: it uses only its statement and a catalog snapshot

@@ -1,4 +1,4 @@
-"""Names for indexes and constraints that were given none, such as table_columns_idx.
+"""Generates default names for unnamed indexes and constraints, such as table_columns_idx.
 
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (makeObjectName, ChooseIndexName, ChooseIndexColumnNames).
 """
@@ -19,11 +19,11 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 
 NAME_MAX: Final = 63
-"""Characters of a name that are kept."""
+"""The maximum length of a name."""
 
 
 def object_name(first: str, second: str | None, label: str | None) -> str:
-    """first_second_label, the two names cut evenly so that all fits in 63 bytes (makeObjectName)."""
+    """Build first_second_label, truncating the two names evenly to fit in 63 bytes (makeObjectName)."""
     overhead = (len(label.encode()) + 1 if label else 0) + (1 if second is not None else 0)
     room = NAME_MAX - overhead
     one = first.encode()
@@ -40,14 +40,14 @@ def object_name(first: str, second: str | None, label: str | None) -> str:
 
 
 def object_names(first: str, second: str | None, label: str) -> Iterator[str]:
-    """The names to try one after the other until one is free: the label gets a number, and the rest is cut for it."""
+    """Yield candidate names. After the first, the label gets a number, and the other parts are truncated to fit."""
     yield object_name(first, second, label)
     for number in count(1):
         yield object_name(first, second, f"{label}{number}")
 
 
 def column_labels(catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexColumn]) -> list[str]:
-    """The name of each index column: its column's, its function's, or `expr`, made different by numbers."""
+    """The name of each index column: its column name, its function name, or `expr`. Duplicates get a number."""
     by_id = {c.id: c.name for c in table.columns}
     labels: list[str] = []
     for part in parts:
@@ -77,6 +77,6 @@ def index_names(
     label: str = "idx",
     include: Iterable[int] = (),
 ) -> Iterator[str]:
-    """The names to try for an index that was given none. `include`: the ids of its further columns."""
+    """Yield candidate names for an unnamed index. `include` holds the ids of its INCLUDE columns."""
     named = [*parts, *(IndexColumn(column_id, None, 0) for column_id in include)]
     return object_names(table.name, "_".join(column_labels(catalog, table, named)), label)

@@ -1,4 +1,4 @@
-"""Constants and types as SQL, for code that has no catalog. `former.visible_names` replaces the oids in it."""
+"""Formats constants and types as SQL without a catalog. `former.visible_names` replaces the oids in the result."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardforge.sql.types.registry import is_array, output_function, type_by_oid
 
 
 def format_type(oid: int, typmod: int = -1) -> str:
-    """The type as SQL, by its oid unless it is built in."""
+    """A type as SQL. A type that is not built in is written by oid."""
     if oid in pgdata.EXTENSION_OIDS:
         element = type_by_oid(oid).element
         dimensions = f"({typmod})" if typmod >= 0 else ""  # of these types only vector has a modifier
@@ -25,8 +25,8 @@ def format_type(oid: int, typmod: int = -1) -> str:
 
 
 def type_or_domain(oid: int, typmod: int, domain: int) -> str:
-    """The same for a type that may be a domain."""
-    if domain % 2:  # the array over a domain has the next oid
+    """As `format_type`, for a type that may be a domain."""
+    if domain % 2:  # a domain's array type has the next oid
         return f"{STORED_DOMAIN}{domain - 1}_{type_by_oid(oid).element}[]"
     return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
 
@@ -42,7 +42,7 @@ def quoted_value(value: Any, oid: int) -> str:
 
 
 def constant_text(value: Any, oid: int, typmod: int) -> str:
-    """A constant as SQL, its type written out where the bare value would have another."""
+    """A constant as SQL, with a cast if the bare literal would have a different type."""
     if value is None:
         return f"NULL::{format_type(oid, typmod)}" if oid != UNKNOWN else "NULL"
     if oid == BOOL:

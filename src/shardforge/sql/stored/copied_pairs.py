@@ -1,10 +1,11 @@
-"""The stored pairs of tables that are restored or copied, with the new oids of `numbers`.
+"""Rewrites the key-value pairs of restored or copied tables with the new oids from `numbers`. PURE.
 
-Keys name a table and an index by eight bytes, the *place*. They are behind the letter in keys of range-sharded tables,
-behind the bucket in those of hash-sharded ones, and behind the shard key in those of tables with one. Entries of
-secondary indexes hold a row's key, which changes as well.
-A composite value names the types of its fields by their oids, a large object its roles, and a value of `reg_values` any
-object. PURE.
+A key identifies its table and index by eight bytes, called the *place*. The place follows the leading letter in a
+range-sharded table, the bucket in a hash-sharded table, and the shard key in a colocated table. A secondary index entry
+stores its row's key, which must be rewritten too.
+
+Oids also occur in values: a composite value stores the type oids of its fields, a large object stores role oids, and a
+reg value (`reg_values`) can reference any object.
 """
 
 from __future__ import annotations
@@ -29,22 +30,22 @@ from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec
 
 Places = frozenset[tuple[int, int]]
-"""Indexes, each as the number of its table's storage and its own."""
+"""A set of indexes, each as (storage number, index number)."""
 _Conversion = Callable[[bytes, bytes], list[tuple[bytes, bytes]]]
-"""Makes the new pairs of a stored row, given its key in the new place."""
+"""Converts a stored row, given its key with the new place, into its new key-value pairs."""
 
 
 class _Index(NamedTuple):
     place: bytes
-    """The index's place in the new keys."""
+    """The table and index numbers in the new keys."""
     shard_key: Sequence[int] | None
-    """Types of the shard key's columns, for entries that hold a row's key; None: this is the primary index."""
+    """The shard key's column types, used to parse the row key in an entry. None for the primary index."""
     row: _Conversion | None
-    """None when rows stay as they are."""
+    """None if rows are copied unchanged."""
 
 
 _PLACE_AT: Final = {b"r": 1, b"h": 3}
-"""The offset of the place, by a key's letter. Behind a shard key it has to be searched for."""
+"""The offset of the place, by the key's first letter. In a colocated key it must be searched for."""
 _MARKED_NULL: Final = 1
 _NUMERIC_CLASSES: Final = range(1, 7)
 
@@ -54,7 +55,7 @@ def _place(table: int, index: int) -> bytes:
 
 
 def _rows(old: Table, new: Table, numbers: Numbers, regs: RegMap) -> _Conversion | None:
-    """A function that renumbers the oids in a stored row; None for a table whose rows have none."""
+    """Build a function that renumbers the oids in a stored row. Returns None if the table's rows contain none."""
     layout, named = old.layouts[-1], regs.columns.get(old.id, ())
     has_roles = (old.schema_id, old.name) == (PG_TOAST, METADATA)
     if not named and not (numbers.changes_any and (has_roles or any(oid in RECORD_OIDS for _, oid in layout))):
@@ -84,7 +85,7 @@ def _rows(old: Table, new: Table, numbers: Numbers, regs: RegMap) -> _Conversion
 
 
 def _key_maker(table: Table, index: Index) -> Callable[[Sequence[Any]], bytes]:
-    """A function from the values of a stored row to its key in a plain index."""
+    """Build a function that maps a stored row's values to its key in a plain index."""
     space, position = IndexSpace(table, index), {column: at for at, (column, _) in enumerate(table.layouts[-1])}
 
     def key(row: Sequence[Any]) -> bytes:
@@ -98,7 +99,7 @@ def _key_maker(table: Table, index: Index) -> Callable[[Sequence[Any]], bytes]:
 
 
 class Keys:
-    """Turns stored pairs of tables into those of the same tables with new numbers."""
+    """Converts the key-value pairs of some tables to their new oids."""
 
     def __init__(
         self,
@@ -107,9 +108,9 @@ class Keys:
         left_out: Places = frozenset(),
         regs: RegMap = UNCHANGED,
     ) -> None:
-        """`tables`: each as it was, and as it is to be; with the same indexes in the same order.
+        """`tables` holds (old, new) descriptors, which have the same indexes in the same order.
 
-        The pairs of the indexes in `left_out` count as those of other tables.
+        The pairs of the indexes in `left_out` are skipped, like those of other tables.
         """
         self.left_out = left_out
         self._indexes: dict[bytes, _Index] = {}
@@ -126,7 +127,7 @@ class Keys:
             computed = changed_indexes(old, regs.columns[old.id]) if old.id in regs.columns else []
             for before, after in zip(old.indexes, new.indexes, strict=True):
                 if before in computed and not before.primary:
-                    continue  # its entries are made from the rows
+                    continue  # its entries are recomputed from the rows
                 place = _place(storage_number(new), after.number)
                 index = (
                     _Index(place, None, _rows(old, new, numbers, regs))
@@ -140,10 +141,10 @@ class Keys:
         self.spans = sorted(spans)
 
     def __call__(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """The pairs of the tables, which come in key order or nearly; others are left out."""
+        """Convert pairs, which should be roughly in key order. Pairs of other tables are dropped."""
         found: list[tuple[bytes, bytes]] = []
         indexes = self._wanted
-        # Most keys begin as the one before, up to the end of the place. So do the keys of rows that entries hold.
+        # Most keys share their prefix, through the place, with the previous key. So do the row keys in entries.
         old = new = old_row = new_row = b""
         index: _Index | None = None
         for key, value in pairs:
@@ -174,18 +175,18 @@ class Keys:
         return found
 
     def key(self, old: bytes) -> bytes | None:
-        """The new key of one pair; None if it is of another table."""
+        """The new key of one pair, or None if it belongs to another table."""
         at = self._at(old, self._shard_keys) if old[:1] == b"g" else _PLACE_AT.get(old[:1], -1)
         index = self._wanted.get(old[at : at + 8]) if at > 0 else None
         return None if index is None else old[:at] + index.place + old[at + 8 :]
 
     def _heads(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:
-        """A row's key up to the end of its place: as it was, and as it is to be."""
+        """The old and the new prefix of a row's key, up to the end of its place."""
         at = _PLACE_AT.get(key[:1]) or self._at(key, (shard_key,))
         return key[: at + 8], key[:at] + self._indexes[key[at : at + 8]].place
 
     def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
-        """The offset of the place in a key that begins with a shard key of one of these types; -1 for other keys."""
+        """The offset of the place in a key whose shard key has one of these type lists, or -1 for other keys."""
         for oids in shard_keys:
             for at in _behind(key, 3, oids):
                 if key[at : at + 8] in self._indexes:
@@ -194,7 +195,10 @@ class Keys:
 
 
 def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
-    """The offsets at which a shard key of these types may end. Only numerics, with two forms, give several."""
+    """The offsets at which a shard key of these types may end.
+
+    Only numerics, which have two encodings, give several.
+    """
     if not oids:
         return (at,)
     if len(key) <= at:
@@ -202,17 +206,17 @@ def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
     if key[at] == _MARKED_NULL:
         return _behind(key, at + 1, oids[1:])
     kind = kind_of(oids[0])
-    if kind not in ("numeric", "jsonb", ""):  # the types that a new shard key may have
+    if kind not in ("numeric", "jsonb", ""):  # the types allowed in new shard keys
         end = shard_key_skipper(oids[0])(key, at)
         return () if end < 0 else _behind(key, end, oids[1:])
     ends = [at + 9]
-    if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # one that is no integer, or a very low one
+    if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # a non-integer, or a very low integer
         ends.insert(0, _end_of_numeric(key, at + 1))
     return [end for first in ends for end in _behind(key, first, oids[1:])]
 
 
 def _end_of_numeric(key: bytes, at: int) -> int:
-    """Class, exponent, digits and their end, which is 0, or 255 in negative ones."""
+    """The end offset of an encoded numeric: class, exponent, digits, and a terminator of 0 (255 if negative)."""
     if key[at] not in (2, 4):
         return at + 1
     end = key.find(b"\xff" if key[at] == 2 else b"\x00", at + 5)

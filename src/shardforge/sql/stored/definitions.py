@@ -1,4 +1,4 @@
-"""Definitions as SQL text: what pg_get_indexdef, pg_get_constraintdef and pg_get_expr show.
+"""Prints definitions as SQL text, for pg_get_indexdef, pg_get_constraintdef and pg_get_expr.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """
@@ -33,7 +33,7 @@ def columns_of_check(table: Table, check: Check) -> frozenset[int]:
 
 
 def collation_below(table: Table, part: IndexColumn) -> str:
-    """The collation that an index column has from its column, or from the columns of its expression."""
+    """The collation that an index column inherits from its table column, or from the columns of its expression."""
     used = {part.column_id} if part.expression is None else columns_in(table, part.expression)
     named = {column.collation for column in table.columns if column.id in used and column.collation}
     return named.pop() if len(named) == 1 else ""
@@ -59,7 +59,7 @@ def _timing(constraint: Index | ForeignKey | Trigger) -> str:
 
 
 class Definitions:
-    """Definitions as a session sees them: names are qualified where its search path does not find them."""
+    """Prints definitions for one session. Names are schema-qualified if its search path does not find them."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -73,7 +73,7 @@ class Definitions:
         )
 
     def expression_alone(self, text: str) -> str:
-        """A stored expression without a table. Only a domain's check has a column then."""
+        """A stored expression with no table given. Only a domain's check can then reference a column."""
         domains = self._snapshot.domains() if has_bindings(text) and has_columns(text) else ()
         own = next((one for one in domains if any(check.expression == text for check in one.checks)), None)
         return expression_text(
@@ -81,7 +81,7 @@ class Definitions:
         )
 
     def collation(self, kept: str) -> str:
-        """The name of what a column keeps of a collation."""
+        """The SQL name of a collation, given the form that a column stores."""
         return collation_name(self._snapshot, kept, self._search_path)
 
     # ---- indexes ---------------------------------------------------------------------------------
@@ -145,7 +145,10 @@ class Definitions:
         return f"{word} ({', '.join(columns)})"
 
     def statistics(self, oid: int) -> tuple[str, str, list[str]] | None:
-        """CREATE STATISTICS as a statement, all that it counts, and the expressions among it; None for no such."""
+        """The CREATE STATISTICS statement, its ON list, and the expressions in that list.
+
+        None if the oid is unknown.
+        """
         found = self._snapshot.objects.get(oid)
         table = self._snapshot.table_by_id(found.table) if isinstance(found, ExtendedStatistics) else None
         if table is None or not isinstance(found, ExtendedStatistics):
@@ -229,7 +232,7 @@ class Definitions:
             return not_null[1].definition()
         found = self._snapshot.parts.constraints.get(oid)
         if found is None:
-            _, trigger = self._snapshot.parts.triggers.get(oid, (None, None))  # it has the oid of its constraint
+            _, trigger = self._snapshot.parts.triggers.get(oid, (None, None))  # a constraint trigger shares its oid
             return f"TRIGGER{_timing(trigger)}" if trigger is not None and trigger.constraint else None
         holder, part = found
         if isinstance(holder, Domain):

@@ -1,7 +1,7 @@
-"""The expressions of tables, domains and parameters: how they are recorded, compared and renamed.
+"""Records, compares and renames the stored expressions of tables, domains and parameters.
 
-Partitions and children share an expression with their table, under other column numbers. So its text has the bare
-names of the table's columns, and its bindings have neither those nor the table's row type.
+Partitions and children share an expression with their parent table, but have different column numbers. The text
+therefore uses unqualified column names, and the bindings include neither those columns nor the table's row type.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ from shardforge.sql.types.registry import is_row_type
 
 
 class NewExpression:
-    """An expression that is bound for the first time. Binding its `node` records the meanings of its names."""
+    """An expression that is being bound for the first time. Binding its `node` records what its names resolve to."""
 
     def __init__(self, node: Node, place: Place, *, is_spelled: bool = False) -> None:
-        """A literal or a ROW takes the type of its place. `is_spelled`: it comes from the former spelling."""
+        """An untyped literal or ROW takes the type of `place`. `is_spelled` means it comes from the legacy format."""
         self._place = place
         self.definition = NewDefinition()
         self.definition.is_expression = True
@@ -55,13 +55,16 @@ class NewExpression:
             self.assign(place.type)
 
     def assign(self, type_oid: int) -> None:
-        """Let the value have a type, by a cast that is not printed."""
+        """Coerce the value to a type, with a cast that is not printed."""
         self._result, self.node = type_oid, assigned(self._written, type_oid)
 
     def stored(
         self, catalog: CatalogSnapshot, bound: tree.Expression, labels: Mapping[tuple[str, ...], tuple[str, ...]] = {}
     ) -> str:
-        """The string for a descriptor, once `node` is `bound`. `labels` gives functions other names in the text."""
+        """The string to store in a descriptor, given the `bound` form of `node`.
+
+        `labels` renames functions in the text.
+        """
         recorded, table = self.definition.bindings(), self._place.table
         own = 0 if table is None else table.type_oid
         rows = tuple(row for row in recorded.rows if table is None or row.oid != table.id or _has_fields(bound, own))
@@ -78,7 +81,7 @@ class NewExpression:
         return packed(StoredExpression(text, Bindings(names, rows), self.definition.is_spelled))
 
     def _implied(self, catalog: CatalogSnapshot, recorded: Bindings, rows: tuple[BoundRow, ...]) -> Iterator[Binding]:
-        """The type of the result, the functions of users' operators, and the types of rows. They are dependencies."""
+        """Yield the implicit dependencies: the result type, the functions of user-defined operators, and row types."""
         if self._result:
             yield Binding(Sort.TYPE, (), oid=self._result)
         own = (name for name in recorded.names if name.sort is Sort.OPERATOR and name.oid >= FIRST_USER_OID)
@@ -96,7 +99,9 @@ def _is_whole(part: object) -> bool:
 
 
 def _has_fields(bound: tree.Expression, row_type: int) -> bool:
-    """Whether an expression builds or takes apart a row of its table's type, other than the row at hand."""
+    """Whether an expression builds, or selects fields from, a value of its table's row type other than the
+    current row.
+    """
     for part in walk.nodes(bound):
         row = part.arg if isinstance(part, tree.FieldSelect) else part
         is_made = row is not part or isinstance(part, tree.RowExpr | tree.Const)
@@ -106,7 +111,7 @@ def _has_fields(bound: tree.Expression, row_type: int) -> bool:
 
 
 def constant_of(node: Node) -> Node:
-    """The A_Const that an expression is, also below COLLATE; else an empty node."""
+    """The A_Const that an expression consists of, ignoring COLLATE. Otherwise an empty node."""
     return constant_of(node["CollateClause"]["arg"]) if "CollateClause" in node else node.get("A_Const", {})
 
 
@@ -117,7 +122,7 @@ def is_untyped(node: Node) -> bool:
 
 
 def _mapped(node: Any, change: Callable[[Node], Node | None]) -> Any:
-    """A copy of a parse tree without its marks, and with the nodes that `change` gives."""
+    """Copy a parse tree without its marks, replacing each node for which `change` returns a new one."""
     if isinstance(node, list):
         return [_mapped(item, change) for item in node]
     if not isinstance(node, dict):
@@ -127,7 +132,7 @@ def _mapped(node: Any, change: Callable[[Node], Node | None]) -> Any:
 
 
 def _words(items: list[Node]) -> list[str]:
-    """The parts of a name. A star and a subscript are empty."""
+    """The parts of a name. A star or a subscript gives an empty string."""
     return [item.get("String", {}).get("sval", "") for item in items]
 
 
@@ -140,7 +145,7 @@ def _call(name: tuple[str, ...]) -> Node:
 
 
 class _Normalizer:
-    """Gives one spelling to all references to the rows at hand: `a` and `pg_row.*`, or `new.a` and `new.*`."""
+    """Normalizes references to the current row to one spelling: `a` and `pg_row.*`, or `new.a` and `new.*`."""
 
     def __init__(self, place: Place, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]) -> None:
         self._of_trigger = place.of_trigger
@@ -149,11 +154,11 @@ class _Normalizer:
         self._labels = labels
 
     def of(self, node: Any) -> Any:
-        """A tree that has been bound, so all its references are valid."""
+        """Normalize a tree. It must have been bound, so that all its references are valid."""
         return _mapped(node, self._changed)
 
     def _row(self, node: Node) -> str:
-        """The stored name of the row that a node is as a whole; else ""."""
+        """The stored row name if a node is a whole-row reference, otherwise ""."""
         words = _words(node.get("ColumnRef", {}).get("fields", []))
         if not words or (words[-1] and (len(words) > 1 or self._is_column(words[0]))):
             return ""
@@ -201,7 +206,7 @@ class _Normalizer:
         return self._selected(row, name[0]) if is_column and (row := self._row(args[0])) else None
 
     def _fields(self, item: Node) -> list[Node]:
-        """An entry of a ROW. A star stands for today's columns, and a whole row must not be read as such a star."""
+        """Normalize an item of a ROW. A star expands to the current columns, but a whole-row reference must not."""
         selection = item.get("A_Indirection", {})
         is_star = selection.get("indirection") == [{"A_Star": {}}]
         row = self._row(selection["arg"] if is_star else item)
@@ -213,7 +218,7 @@ class _Normalizer:
 
 
 def next_value_of(sequence: Sequence) -> str:
-    """The default of a serial column, whose sequence the catalog does not have yet."""
+    """The default of a serial column whose sequence is not yet in the catalog."""
     label = sequence.name if sequence.name.isidentifier() else "sequence"
     names = (
         Binding(Sort.FUNCTION, ("nextval",), (oids.UNKNOWN,), oid=NEXTVAL),
@@ -223,10 +228,10 @@ def next_value_of(sequence: Sequence) -> str:
 
 
 def renamed(text: str, names: Mapping[str, str]) -> str:
-    """An expression with bindings, after some columns of its table have got other names."""
+    """Update an expression with bindings after columns of its table were renamed."""
     stored = unpacked(text)
     assert stored is not None, "the former spelling has its own writer"
-    if names and stored.bindings.rows and "" in _column_names(text):  # it may take a whole row apart
+    if names and stored.bindings.rows and "" in _column_names(text):  # it may select fields of a whole row
         former = dict(stored.former_names)
         now = {name: known for name, known in former.items() if name not in names}
         now |= {new: former.get(old, old) for old, new in names.items()}
@@ -247,7 +252,7 @@ def renamed(text: str, names: Mapping[str, str]) -> str:
 
 
 def with_row_expanded(node: Node, table: Table) -> Node:
-    """A tree with a ROW of today's columns in the place of each `table.*`."""
+    """Replace each `table.*` in a tree by a ROW of the table's current columns."""
     row = {
         "RowExpr": {
             "args": [reference(column.name) for column in fields_of(table)],
@@ -264,7 +269,7 @@ def with_row_expanded(node: Node, table: Table) -> Node:
 
 
 def bind_at(place: Place, expression: str | Node, env: BindEnvironment) -> tree.Expression:
-    """An expression in its place, with the assignment cast to that place's type."""
+    """Bind an expression in its context, with an assignment cast to the context's type."""
     if place.table is None and place.type:
         return bind_default(expression, Column(0, "", place.type), env)
     table = place.table or value_table(oids.BOOL, -1)
@@ -276,7 +281,7 @@ def bind_at(place: Place, expression: str | Node, env: BindEnvironment) -> tree.
 
 
 def are_alike(env: BindEnvironment, place: Place, one: str | None, other: str | None) -> bool:
-    """Whether two stored expressions mean the same in a place, however they were written."""
+    """Whether two stored expressions are equivalent in a context, regardless of how they were written."""
     if one == other or one is None or other is None:
         return one == other
     try:
@@ -288,13 +293,13 @@ def are_alike(env: BindEnvironment, place: Place, one: str | None, other: str | 
 
 
 def bind_to_evaluate(table: Table, text: str, postgresql_version: int) -> tree.Expression:
-    """An expression without users' functions and types, over a stored row. Its bindings stand in for the catalog."""
+    """Bind an expression over a stored row without a catalog. It must use no user-defined functions or types."""
     catalog: Any = None
     return bind_table_expression(text, table, BindEnvironment(catalog, (), postgresql_version=postgresql_version))
 
 
 def is_volatile(expression: tree.Expression) -> bool:
-    """Whether the expression may have another value each time."""
+    """Whether the expression calls a volatile function."""
     return any(isinstance(part, tree.Call) and part.volatile == "v" for part in walk.nodes(expression))
 
 
@@ -323,17 +328,20 @@ def has_columns(text: str) -> bool:
 
 
 def refers_to(text: str, column: Column) -> bool:
-    """Whether a stored expression names a column. A whole row names none, because it outlives each of them."""
+    """Whether a stored expression names a column.
+
+    A whole-row reference does not, as it survives dropping any column.
+    """
     return column.name in _column_names(text)
 
 
 def columns_in(table: Table, text: str) -> frozenset[int]:
-    """The ids of those columns. It works for an expression that no longer binds."""
+    """The ids of the columns that a stored expression names. This works even if it no longer binds."""
     return frozenset(column.id for column in fields_of(table) if refers_to(text, column))
 
 
 def columns_read(table: Table, text: str) -> frozenset[int]:
-    """The same with the columns of a whole row."""
+    """As `columns_in`, but a whole-row reference counts as all columns."""
     return frozenset(column.id for column in fields_of(table)) if has_whole_row(text) else columns_in(table, text)
 
 

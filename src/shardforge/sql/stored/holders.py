@@ -14,17 +14,17 @@ def rewrite_oid(view_oid: int) -> int:
 
 
 def rule_by_oid(catalog: CatalogSnapshot, oid: int) -> tuple[Table | View, Rule] | None:
-    """A rule that somebody has made, and whose it is."""
+    """Look up a user-defined rule by oid, together with its relation."""
     return next(((holder, rule) for holder in _holders(catalog, oid) for rule in holder.rules if rule.oid == oid), None)
 
 
 def view_by_rule(catalog: CatalogSnapshot, oid: int) -> Table | View | None:
-    """The view or materialized view whose _RETURN rule has an oid."""
+    """Look up a view or materialized view by the oid of its _RETURN rule."""
     return next((holder for holder in _holders(catalog, oid) if rewrite_oid(holder.id) == oid), None)
 
 
 def policy_by_oid(catalog: CatalogSnapshot, oid: int) -> tuple[Table, Policy] | None:
-    """A policy, and whose it is."""
+    """Look up a policy by oid, together with its table."""
     tables = (holder for holder in _holders(catalog, oid) if isinstance(holder, Table))
     return next(((table, policy) for table in tables for policy in table.policies if policy.oid == oid), None)
 

@@ -1,4 +1,4 @@
-"""SQL/JSON as text, in the form that PostgreSQL 18 prints. Stored expressions, views and EXPLAIN share it. PURE."""
+"""Prints SQL/JSON expressions as PostgreSQL 18 does, for stored expressions, views and EXPLAIN. PURE."""
 
 from __future__ import annotations
 
@@ -14,30 +14,33 @@ from shardforge.sql.types.json.jsonpath import format_path
 
 
 def spaced(*parts: str) -> str:
-    """The parts that are not empty, between spaces."""
+    """Join the non-empty parts with spaces."""
     return " ".join(filter(None, parts))
 
 
 def predicate_text(node: sqljson.JsonTest) -> str:
-    """The words behind the operand of IS JSON."""
+    """The text that follows the operand of IS JSON."""
     return spaced("IS JSON", node.kind.removeprefix("ANY"), "WITH UNIQUE KEYS" * node.unique)
 
 
 def options_text(*, is_object: bool, skips_nulls: bool, unique: bool) -> str:
-    """The options of a constructor or an aggregate that are not its defaults."""
+    """The non-default options of a constructor or an aggregate."""
     nulls = "ABSENT ON NULL" * skips_nulls if is_object else "NULL ON NULL" * (not skips_nulls)
     return spaced(nulls, "WITH UNIQUE KEYS" * unique)
 
 
 @dataclass(frozen=True, slots=True)
 class JsonSyntax:
-    """Writes bound nodes. `show` writes their operands, and `type_name` a type from its oid, modifier and domain."""
+    """Prints bound SQL/JSON nodes.
+
+    `show` prints an operand, and `type_name` a type from its oid, modifier and domain.
+    """
 
     show: Callable[[tree.Expression], str]
     type_name: Callable[[int, int, int], str]
 
     def text(self, node: sqljson.JsonExpression) -> str:
-        """An expression of SQL/JSON."""
+        """Print an SQL/JSON expression."""
         match node:
             case sqljson.JsonInput():
                 return self.value(node)
@@ -62,7 +65,7 @@ class JsonSyntax:
         return spaced(self.show(node.arg), node.format) if isinstance(node, sqljson.JsonInput) else self.show(node)
 
     def path(self, node: tree.Expression) -> str:
-        """A path. A constant one needs no type."""
+        """A JSON path. A constant path is printed without a cast."""
         if not isinstance(node, tree.Const):
             return self.show(node)
         return "NULL" if node.value is None else quote_literal(format_path(node.value))

@@ -16,7 +16,7 @@ def listed_not_nulls(catalog: CatalogSnapshot, table: Table) -> dict[int, NotNul
 
 
 def not_null_by_oid(catalog: CatalogSnapshot, oid: int) -> tuple[Table, NotNullConstraint] | None:
-    """The constraint with an oid, and its table."""
+    """Look up a NOT NULL constraint by oid, together with its table."""
     table = catalog.parts.not_nulls.get(oid)
     found = None if table is None else listed_not_nulls(catalog, table).get(oid)
     return None if table is None or found is None else (table, found)

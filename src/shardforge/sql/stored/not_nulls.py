@@ -1,7 +1,7 @@
-"""NOT NULL as a constraint with a name, as PostgreSQL 18 has it.
+"""Presents NOT NULL as a named constraint, as in PostgreSQL 18.
 
-A column stores a `NotNull` only if it was made by a form of 18, or in a database that reports 18. Any other NOT NULL
-gets the name and the origin that 18 would have given it.
+A column stores a `NotNull` only if the constraint was created with PostgreSQL 18 syntax, or in a database that reports
+version 18. For any other NOT NULL, this module derives the name and origin that version 18 would have given it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class NotNullConstraint(NamedTuple):
     parents: int
 
     def stored(self) -> NotNull:
-        """The constraint as its column keeps it."""
+        """The constraint in the form that its column stores."""
         return NotNull(self.name, self.validated, self.no_inherit, self.local)
 
     def definition(self) -> str:
@@ -36,7 +36,7 @@ class NotNullConstraint(NamedTuple):
 
 
 def names_all_not_nulls(catalog: CatalogSnapshot) -> bool:
-    """Whether every NOT NULL is a constraint with a name. Programs for older versions give such names to CHECKs."""
+    """Whether every NOT NULL is a named constraint. Applications for older versions give such names to CHECKs."""
     return catalog.database.postgresql_version >= 18
 
 
@@ -49,7 +49,7 @@ def parents_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
 def not_nulls(
     catalog: CatalogSnapshot, table: Table, parents: Sequence[Table] | None = None
 ) -> list[NotNullConstraint]:
-    """The NOT NULL constraints of a table, in the order of its columns. A table that is being made names `parents`."""
+    """A table's NOT NULL constraints, in column order. Pass `parents` for a table that is still being created."""
     inherited: dict[str, list[str]] = {}
     for parent in parents_of(catalog, table) if parents is None else parents:
         for above in not_nulls(catalog, parent):
@@ -71,11 +71,11 @@ def not_nulls(
 
 
 def not_null_named(catalog: CatalogSnapshot, table: Table, name: str) -> NotNullConstraint | None:
-    """The NOT NULL that a statement means by the name of a constraint."""
+    """Resolve a constraint name to a NOT NULL constraint, or return None."""
     found = next((one for one in not_nulls(catalog, table) if one.name == name), None)
     return found if found and (found.column.not_null_constraint or names_all_not_nulls(catalog)) else None
 
 
 def free_name(table: Table, column: Column, taken: set[str]) -> str:
-    """The name of a NOT NULL that was written without one."""
+    """Generate an unused name for an unnamed NOT NULL."""
     return next(name for name in object_names(table.name, column.name, "not_null") if name not in taken)

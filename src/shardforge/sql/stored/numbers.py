@@ -1,6 +1,6 @@
-"""Gives restored or copied objects new oids, in descriptors and in stored text, since the old oids may be taken.
+"""Assigns new oids to restored or copied objects, in descriptors and stored text, as the old oids may be in use.
 
-Only `renumber` waits, for new oids. `copied_pairs` does the same for keys and rows.
+Only `renumber` is asynchronous, because it allocates the oids. `copied_pairs` applies them to keys and rows.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from shardforge.sql.stored.references import Kind, MissingError, Reference, own_
 
 
 class Numbers:
-    """New oids by old ones; those that are not there stay."""
+    """Maps old oids to new ones. Oids that are not in the map stay unchanged."""
 
     def __init__(self, oids: Mapping[int, int], namesakes: Mapping[int, int] | None = None) -> None:
-        """`namesakes`: the objects that stored queries mean by their names, where these are others."""
+        """`namesakes` maps objects that stored queries reference by name to the objects that now have those names."""
         self._oids = oids
         self._namesakes = namesakes or {}
 
@@ -36,7 +36,7 @@ class Numbers:
         return bool(self._oids)
 
     def of(self, oid: int) -> int:
-        """The new oid of an object, also of the array over a type."""
+        """The new oid of an object, or of a type's array type."""
         if oid >= ROW_OIDS.start:
             base = base_of(oid)
             return self._oids.get(base, base) + oid - base
@@ -47,7 +47,7 @@ class Numbers:
         return namesake or self._oids.get(reference.oid, reference.oid)
 
     def descriptor[D: Descriptor](self, found: D) -> D:
-        """An object's descriptor with new oids. Its stored rows and entries get the numbers of these."""
+        """A descriptor with new oids. Its storage number and index numbers are derived from the new oids."""
         new, _ = rewritten(as_copied(found), self._new_oid)
         if isinstance(new, Table):
             indexes = tuple(replace(index, number=1 if index.primary else index.id) for index in new.indexes)
@@ -56,9 +56,9 @@ class Numbers:
 
 
 def lasting[D: Descriptor](objects: Sequence[D]) -> list[D]:
-    """The objects of a database that a copy of it has: no temporary ones, no subscription, and no link to either.
+    """The objects that a database copy includes: all except temporary objects, subscriptions, and links to either.
 
-    Two subscribers of one slot would each miss what the other has confirmed.
+    Subscriptions are excluded because two subscribers of one slot would each miss what the other has confirmed.
     """
     temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
     left = [
@@ -69,7 +69,7 @@ def lasting[D: Descriptor](objects: Sequence[D]) -> list[D]:
     inside = {oid for found in left for oid in own_oids(found)}
     copied: list[D] = []
     for found in left:
-        with suppress(MissingError):  # it belongs to an object that is left out, as the statistics of a table do
+        with suppress(MissingError):  # it belongs to an excluded object, as a table's statistics do
             new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid in inside)
             if isinstance(new, Table) and new.inheritance == Inheritance():
                 new = replace(new, inheritance=None)
@@ -84,7 +84,7 @@ class OidSource(Protocol):
 
 
 async def renumber(source: OidSource, found: Descriptor, oids: dict[int, int]) -> None:
-    """Add new oids for an object and its parts."""
+    """Allocate new oids for an object and its parts, and add them to `oids`."""
     for oid in own_oids(found):
         if oid >= FIRST_USER_OID and oid not in oids:
             new = await source.new_oid()

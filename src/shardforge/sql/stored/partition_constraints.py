@@ -1,4 +1,4 @@
-"""The condition that all rows of a partition satisfy: pg_get_partition_constraintdef.
+"""Prints the condition that all rows of a partition satisfy, for pg_get_partition_constraintdef.
 
 Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_qual_for_list, get_qual_for_range).
 """
@@ -19,12 +19,12 @@ from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
 
 type Edge = list[str]
-"""A range's values; MINVALUE and MAXVALUE are those words."""
+"""The values of one range bound as SQL text, including the words MINVALUE and MAXVALUE."""
 _ENDS = ("MINVALUE", "MAXVALUE")
 
 
 def partition_constraint(snapshot: CatalogSnapshot, definitions: Definitions, table: Table) -> str | None:
-    """The condition of a partition, those of the tables above it first; None where there is none."""
+    """A partition's condition, preceded by those of its ancestors. None if there is no condition."""
     found: list[str] = []
     while table.bound is not None:
         above = snapshot.table_by_id(table.bound.parent)
@@ -77,7 +77,7 @@ def _datums(bound: PartitionBound) -> dict[str, Any]:
 
 
 def _constant(datum: dict[str, Any], type_oid: int) -> str:
-    """A value of a bound, as an expression shows it; '' for NULL."""
+    """A bound's value as it is printed in an expression, or '' for NULL."""
     constant = datum["A_Const"]
     if constant.get("isnull"):
         return ""
@@ -116,7 +116,7 @@ def _edges(bound: PartitionBound, types: Sequence[int]) -> tuple[Edge, Edge]:
 
 
 def _of_range(keys: Sequence[str], lower: Edge, upper: Edge) -> list[str]:
-    """Columns that both ends fix, then one condition for each end."""
+    """Equality conditions for the columns that are equal in both bounds, then one condition for each bound."""
     fixed = 0
     while fixed < len(keys) and lower[fixed] == upper[fixed] and lower[fixed] not in _ENDS:
         fixed += 1
@@ -129,7 +129,7 @@ def _of_range(keys: Sequence[str], lower: Edge, upper: Edge) -> list[str]:
 
 
 def _arms(keys: Sequence[str], edge: Edge, strict_sign: str, sign: str, open_end: str) -> list[str]:
-    """`a > 1 OR (a = 1 AND b >= 2)`; the last column that the edge has a value for decides."""
+    """The arms of `a > 1 OR (a = 1 AND b >= 2)`. Only the last column with a value can be compared inclusively."""
     arms: list[str] = []
     equal: list[str] = []
     for place, (key, value) in enumerate(zip(keys, edge, strict=True)):

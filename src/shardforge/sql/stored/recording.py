@@ -1,4 +1,4 @@
-"""The first binding of a definition, which gives its stored text, its bindings and its dependencies."""
+"""Binds a definition for the first time, which yields its stored text, its bindings and its dependencies."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ class Recording:
         self.environment = environment.for_definition(Meanings())
 
     def own(self, tree: Node) -> Node:
-        """A copy of a tree, whose names are recorded when it is bound."""
+        """Copy a tree, marking it so that its names are recorded when it is bound."""
         return marked(_written_out(Meanings(), tree), self.definition)
 
     def bind(self, statement: Node) -> BoundStatement:
-        """Bind a statement with such trees."""
+        """Bind a statement that contains trees from `own`."""
         self.environment.meanings = Meanings()  # the nodes of an earlier statement may be freed
         return bind_statement(statement, self.environment)
 
     def uses(self, types: Iterable[int] = ()) -> Uses:
-        """What the definition cannot be without. `types` are those of its result."""
+        """The objects that the definition depends on. `types` are the types of its result."""
         catalog, relations, others = self.environment.catalog, set(), set().union(*map(type_below, types))
         for name in self.definition.bindings().names:
             constant = name.types[0] if name.sort is Sort.CONSTANT else 0
@@ -63,9 +63,9 @@ class Recording:
 
 
 def written_out(environment: BindEnvironment, tree: Node) -> Node:
-    """A tree that was just bound, without its marks, and with qualified columns, also in the place of `*`.
+    """Copy a tree that was just bound, removing its marks, qualifying its columns and expanding `*`.
 
-    The bindings do not need those. Rules and updatable views do, because they take the tree apart.
+    The bindings do not need this. Rules and updatable views do, because they take the tree apart.
     """
     assert environment.meanings is not None, "it was bound as a definition"
     made: Node = _written_out(environment.meanings, tree)
@@ -85,7 +85,7 @@ def _written_out(meanings: Meanings, node: Any) -> Any:
 
 
 def _entries(meanings: Meanings, item: Any) -> list[Any]:
-    """An entry of a list, or those that its `*` stands for."""
+    """An entry of a list, or the entries that its `*` expands to."""
     if not isinstance(item, dict):
         return [item]
     value = item["ResTarget"].get("val", {}) if "ResTarget" in item else item

@@ -1,10 +1,11 @@
-"""The oids in descriptors: which fields hold them, and what each one means. PURE.
+"""Declares which descriptor fields hold oids, and what each oid means. PURE.
 
-`FIELDS` is the only list of them. Whoever copies an object finds, replaces and removes its oids through that list.
-A test fails while a descriptor has a field that is neither declared here nor known to hold no oid.
+`FIELDS` is the only list of them. Code that copies an object uses it to find, replace and remove oids. A test fails if
+a descriptor has a field that is neither declared here nor known to hold no oid.
 
-The shape of a field also says what happens when a copy cannot have the object that an oid names. The nearest `_some`,
-`_keyed` or `_optional` around the oid then leaves its value out. Without one, the whole object cannot be copied.
+Each field is declared with a *shape*: a function that traverses its value. The shape also determines what happens when
+a referenced object is missing from the copy. The nearest enclosing `_some`, `_keyed` or `_optional` then omits its
+value. If there is none, the whole object cannot be copied.
 """
 
 from __future__ import annotations
@@ -39,41 +40,41 @@ from shardforge.sql.pgdata import extensions
 
 
 class Kind(enum.Enum):
-    """What an oid means to the descriptor that holds it."""
+    """The relationship between a descriptor and an oid that it holds."""
 
     OWN = enum.auto()
     """The object itself, or one of its parts."""
     PLACE = enum.auto()
-    """The schema or database that it is in."""
+    """The schema or database that contains the object."""
     OWNER = enum.auto()
     GRANT = enum.auto()
-    """A role that has or gave a right on the object."""
+    """The grantee or grantor of a privilege on the object."""
     ROLE = enum.auto()
     """Any other role."""
     LINK = enum.auto()
-    """An object that changes or goes with this one, such as a partition. A copy may be linked only to copies."""
+    """An object that is altered or dropped with this one, such as a partition. A copy may link only to other copies."""
     USE = enum.auto()
-    """An object that this one needs, such as a type. A copy may use a living one."""
+    """An object that this one depends on, such as a type. A copy may use an existing object."""
     NAMED = enum.auto()
-    """The same, but for a stored query. In a copy of one table, only the living object of that name takes its place."""
+    """Like USE, for a stored query. In a copy of one table, only the existing object of that name can replace it."""
     MENTIONED = enum.auto()
-    """An object that a constant names. It may be gone, unless the definition also has it as NAMED."""
+    """An object that a constant references. It may have been dropped, unless the definition also has it as NAMED."""
     FORMER = enum.auto()
-    """An object that only dropped columns and old rows have used. It may be gone."""
+    """An object that only dropped columns and old rows used. It may have been dropped."""
 
 
 ROLES: Final = frozenset({Kind.OWNER, Kind.GRANT, Kind.ROLE})
 
 
 class Reference(NamedTuple):
-    """An oid in a descriptor. An array or a multirange is named by the oid of its type's descriptor."""
+    """An oid in a descriptor. An array or multirange type is represented by the oid of its base type's descriptor."""
 
     kind: Kind
     oid: int
 
 
 class MissingError(LookupError):
-    """An object cannot be without one that it names."""
+    """An object that a descriptor requires is missing from the copy."""
 
     def __init__(self, reference: Reference) -> None:
         super().__init__(reference)
@@ -81,7 +82,7 @@ class MissingError(LookupError):
 
 
 class Omission(NamedTuple):
-    """A value that was left out of a field, and the reference for which it was."""
+    """A value that was omitted from a field, and the missing reference that caused it."""
 
     holder: Struct
     field: str
@@ -103,7 +104,7 @@ class _Walk:
         return self._places[-1][0]
 
     def oid(self, kind: Kind, oid: int) -> int:
-        """The oid in the copy. Raises: MissingError."""
+        """Map an oid to its value in the copy. Raises: MissingError."""
         if not oid:
             return 0
         if isinstance(self.holder, d.Column) and self.holder.dropped:
@@ -115,7 +116,7 @@ class _Walk:
         return new + oid - reference.oid
 
     def part[S: Struct](self, old: S) -> S:
-        """A descriptor, or a part of one, in the copy. Raises: MissingError."""
+        """Map a descriptor, or a part of one, to its copy. Raises: MissingError."""
         changed = {}
         for field, shape in FIELDS[type(old)].items():
             if not (value := getattr(old, field)):
@@ -130,7 +131,7 @@ class _Walk:
         return replace(old, **changed) if changed else old
 
     def attempt(self, shape: Shape, value: object) -> Any:
-        """The value in the copy; None if it is left out."""
+        """Map a value to its copy. If a reference is missing, record an omission and return None."""
         before = len(self.omissions)
         try:
             return shape(self, value)
@@ -140,18 +141,18 @@ class _Walk:
 
 
 Shape = Callable[[_Walk, Any], Any]
-"""Gives the value of a field in the copy. An empty value is never passed to it."""
+"""Maps a field's value to its copy. It is never called with an empty value."""
 
 
 def rewritten[S: Struct](found: S, new_oid: Callable[[Reference], int | None]) -> tuple[S, list[Omission]]:
-    """A descriptor with other oids, and what it has lost where `new_oid` gives None. Raises: MissingError."""
+    """A descriptor with new oids, and the values omitted because `new_oid` returned None. Raises: MissingError."""
     yield_point()
     walk = _Walk(new_oid)
     return walk.part(found), walk.omissions
 
 
 def pruned[S: Struct](found: S, keeps: Callable[[Reference], bool]) -> tuple[S, list[Omission]]:
-    """A descriptor without the references that `keeps` rejects, and what it has lost. Raises: MissingError."""
+    """A descriptor without the references that `keeps` rejects, and the omitted values. Raises: MissingError."""
     return rewritten(found, lambda reference: reference.oid if keeps(reference) else None)
 
 
@@ -175,27 +176,27 @@ def _oid(kind: Kind) -> Shape:
 
 
 def _every(shape: Shape) -> Shape:
-    """A tuple that needs all its items."""
+    """A tuple in which every item is required."""
     return lambda walk, items: tuple(shape(walk, item) for item in items)
 
 
 def _some(shape: Shape) -> Shape:
-    """A tuple that can do without any of its items."""
+    """A tuple from which any item may be omitted."""
     return lambda walk, items: tuple(new for item in items if (new := walk.attempt(shape, item)) is not None)
 
 
 def _at_least_one(shape: Shape) -> Shape:
-    """A tuple that can lose items, but would mean something else without any."""
+    """A tuple from which items may be omitted, but not all of them, because an empty one has another meaning."""
     return lambda walk, items: _some(shape)(walk, items) or _every(shape)(walk, items)
 
 
 def _optional(shape: Shape) -> Shape:
-    """A value that the object can do without. Its field is then as if it was never set."""
+    """An optional value. If it is omitted, the field is reset as if it had never been set."""
     return lambda walk, value: walk.attempt(shape, value) or (0 if isinstance(value, int) else None)
 
 
 def _keyed(shape: Shape) -> Shape:
-    """A map whose keys are oids, and that can do without any of them."""
+    """A map keyed by oids, from which any entry may be omitted."""
     return lambda walk, items: {new: items[key] for key in items if (new := walk.attempt(shape, key)) is not None}
 
 
@@ -214,12 +215,12 @@ def _collation(walk: _Walk, kept: str) -> str:
 
 
 def _text(walk: _Walk, stored: str) -> str:
-    """A query of an earlier release, or one that its author has written with oids."""
+    """A query from an earlier release, or one that its author wrote with oids."""
     return renumbered_text(stored, partial(walk.oid, Kind.USE), partial(walk.oid, Kind.MENTIONED))
 
 
 def _expression(walk: _Walk, text: str) -> str:
-    """Unlike a query, an expression may use a copy of an object under another name. Its text stays as it is."""
+    """A stored expression. Unlike a query, it may use a renamed copy of an object. Its text is unchanged."""
     stored = unpacked(text)
     if stored is None:
         return _text(walk, text)
@@ -241,7 +242,7 @@ def _expression(walk: _Walk, text: str) -> str:
 
 
 def _body(walk: _Walk, source: str) -> str:
-    """Only a body of SQL's standard is stored text. Any other is kept as its author wrote it."""
+    """A routine body. Only an SQL-standard body is rewritten. Any other is kept as its author wrote it."""
     return _text(walk, source) if walk.holder.standard_body else source
 
 
@@ -250,7 +251,7 @@ def _bound_oid(walk: _Walk, oid: int) -> int:
 
 
 def _index_column(walk: _Walk, column: IndexColumn) -> IndexColumn:
-    """An index names its operator classes by words. One of an extension is a use of the extension's first oid."""
+    """An index column. It stores its operator class by name, so an extension's class uses the extension's first oid."""
     method = walk.holder.method
     known = class_of(method, column) if column.operator_class or method != "btree" else None
     if known is not None and known.extension:
@@ -259,7 +260,7 @@ def _index_column(walk: _Walk, column: IndexColumn) -> IndexColumn:
 
 
 def _storage(_: _Walk, number: object) -> object:
-    """A number of stored rows. `Numbers` derives the copy's from its new oids."""
+    """A storage or index number. It is left unchanged, and `Numbers` derives the copy's from the new oids."""
     return number
 
 

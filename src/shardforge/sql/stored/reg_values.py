@@ -1,7 +1,8 @@
-"""Stored values of regclass and the other reg types, in copies whose objects get new oids. PURE.
+"""Remaps stored values of regclass and the other reg types when a copy assigns new oids. PURE.
 
-Such a value is stored as an oid and means a name, as it does in a dump. So a copy maps it, wherever it is nested.
-Keys that hold one are computed again from the row, which is possible unless that takes an expression.
+Such a value is stored as an oid but denotes a name, as it does in a dump. A copy therefore remaps it, however deeply it
+is nested. Keys that contain one are recomputed from the row, which is possible unless that requires evaluating an
+expression.
 """
 
 from __future__ import annotations
@@ -35,24 +36,24 @@ _NAMES: Final[Mapping[int, tuple[type, ...]]] = {
     oids.REGNAMESPACE: (d.Schema,),
     oids.REGROLE: (d.Role,),
 }
-"""The descriptors that hold the objects which each reg type names."""
+"""The descriptor classes of the objects that each reg type can reference."""
 _WITHOUT_OIDS: Final = frozenset({oids.BOOL, oids.TSVECTOR, oids.TSQUERY})
-"""A result of such a type stays the same if its arguments name the same objects."""
+"""Result types that do not change as long as the arguments reference the same objects."""
 
 
 class RegMap(msgspec.Struct, frozen=True):
-    """How the reg values of some tables change."""
+    """The remapping of the reg values in some tables."""
 
     oids: dict[int, int] = {}
     columns: dict[int, tuple[int, ...]] = {}
-    """The ids of the columns that hold any, by their table's old oid."""
+    """The ids of the columns that contain reg values, by their table's old oid."""
 
 
 UNCHANGED: Final = RegMap()
 
 
 class RegColumns:
-    """The columns of some tables that hold reg values."""
+    """Collects the table columns that contain reg values."""
 
     def __init__(self) -> None:
         self._tables: dict[int, d.Table] = {}
@@ -82,7 +83,7 @@ class RegColumns:
                 self.types.update(*(inside(column.type_oid) for column in columns))
 
     def nameable(self, found: Descriptor) -> Iterator[int]:
-        """The oids of an object and of its parts that the values may be."""
+        """The oids of an object and its parts that the reg values can reference."""
         for reg in sorted(self.types):
             if not isinstance(found, _NAMES[reg]):
                 continue
@@ -96,14 +97,15 @@ class RegColumns:
                     yield from (index.id for index in found.indexes if index.name)
 
     def obstacles(self) -> Iterator[str]:
-        """The parts of the tables that keep the values from being mapped."""
+        """Describe the parts of the tables that prevent the values from being remapped."""
         for oid, table in self._tables.items():
             yield from (f'{part} of table "{table.name}"' for part in _obstacles(table, self._columns[oid]))
 
     def map_by(self, new_oids: Mapping[int, int]) -> RegMap:
-        """The map for objects with these new oids.
+        """Build the remapping for objects with these new oids.
 
-        A value that names a dropped object may equal a new oid. It takes a vacated one, so distinct values stay so.
+        A value that references a dropped object may collide with a new oid. It is mapped to a vacated oid, so that
+        distinct values stay distinct.
         """
         if not self._columns:
             return UNCHANGED
@@ -114,7 +116,7 @@ class RegColumns:
 
 
 def changed_indexes(table: d.Table, columns: Collection[int]) -> list[Index]:
-    """The indexes whose keys change with the values of some columns. Each entry holds its row's key."""
+    """The indexes whose keys change when the values of `columns` do. Every entry also contains its row's key."""
 
     def has_any(index: Index) -> bool:
         return any(part.column_id in columns for part in index.columns)
@@ -145,7 +147,7 @@ def _obstacles(table: d.Table, columns: Collection[int]) -> Iterator[str]:
 
 
 def mapped(value: Any, oid: int, numbers: Numbers) -> Any:
-    """A value of a type, with new oids in the reg values that it has."""
+    """Remap the reg values within a value of the type `oid`."""
     if value is None:
         return None
     if oid in _NAMES:

@@ -1,7 +1,7 @@
-"""The declared changes of immutable functions' results (docs/internals/semantics.md). PURE.
+"""Declares the changes to the results of immutable functions (docs/internals/semantics.md). PURE.
 
-Whoever changes what such a function returns adds a row here. Indexes, generated columns and partition keys that call it
-are then recomputed. A change from an error to a value needs no row, because nothing was stored.
+When you change what such a function returns, add a row here. Indexes, generated columns and partition keys that call it
+are then recomputed. A change from an error to a value needs no row, because no result was stored.
 """
 
 from __future__ import annotations
@@ -22,30 +22,33 @@ Application = tree.Call | tree.ScalarArrayOp
 
 @dataclass(frozen=True, eq=False)
 class ResultChange:
-    """One change, by a release or by the version that a database reports."""
+    """One change of results, introduced by a release or by the PostgreSQL version that a database reports."""
 
     functions: str
     """A regular expression for the names of the functions. An operator counts as its function."""
     in_bodies: tuple[str, ...]
-    """Regular expressions that all match the text of a user's function that may be affected. Bodies are bound only
-    when they run, so their text has to do. It includes their callees, and the call's collation, types and constants."""
+    """Regular expressions that must all match the text of a user-defined function for it to be affected.
+
+    Bodies are bound only when they run, so only their text can be checked. The text includes their callees, and the
+    call's collation, types and constants.
+    """
     _: KW_ONLY
     revision: int = 0
     """The first revision with the new results."""
     postgresql_version: int = 0
-    """Or else the first reported version with them."""
+    """Alternatively, the first reported PostgreSQL version with the new results."""
     when: Callable[[Application], bool] = lambda _call: True
     is_rare: bool = False
     """Whether only unusual values are affected. Such an index stays in use while it is rebuilt."""
     is_reproducible: bool = False
-    """Whether `staleness.as_recorded` gives a direct call its former results."""
+    """Whether `staleness.as_recorded` can reproduce the old results for a direct call."""
 
     def affects_call(self, name: str, call: Application) -> bool:
         """Whether it changes the results of a call of a built-in function."""
         return re.fullmatch(self.functions, name) is not None and self.when(call)
 
     def affects_text(self, text: str) -> bool:
-        """Whether it may change the results of a user's function with this text."""
+        """Whether it may change the results of a user-defined function with this text."""
         return all(re.search(pattern, text, re.IGNORECASE) for pattern in self.in_bodies)
 
 
@@ -77,32 +80,32 @@ _BACKREFERENCE: Final = r"\\[1-9]"
 _CLASSIFYING: Final = r"\b(lower|upper|initcap|casefold|ilike|similar|substring|regexp_\w+)\b|~"
 
 RESULT_CHANGES: Final = (
-    # Cases and classes of letters came from the interpreter's Unicode tables.
+    # Case mappings and letter classes used to come from the Python interpreter's Unicode tables.
     ResultChange(r"lower|upper|initcap|substring|\w*regex\w*|\w+icn?like", (_CLASSIFYING,), revision=3, is_rare=True),
-    # Collations did not reach texts in records, variables of %TYPE and SQL-standard bodies. No built-in call differs.
+    # Collations used not to apply in records, %TYPE variables and SQL-standard bodies. No built-in call is affected.
     ResultChange(r"", (r"\bcollate\b",), revision=5, is_rare=True),
-    # Ranks of prefixes and phrases, and the order of tsvector.
+    # The ranking of prefixes and phrases changed, as did the sort order of tsvector.
     ResultChange(r"ts_rank(_cd)?|tsvector_(lt|le|gt|ge|cmp)", (r"ts_rank",), revision=6),
-    # Text search takes U+0130 for an i, and has its own stemmers.
+    # Text search folds U+0130 to i, and uses its own stemmers.
     ResultChange(
         r"\w*to_ts(vector|query)|ts_(match_t[tq]|headline|lexize)",
         (r"to_ts(vector|query)|ts_(headline|lexize)|@@",),
         revision=7,
     ),
-    # So do trigrams, whose words include vowel signs.
+    # Trigrams also fold U+0130 to i, and their words include vowel signs.
     ResultChange(r"\w*similarity\w*|show_trgm", (r"similarity|show_trgm",), revision=7),
-    # So does citext.
+    # citext also folds U+0130 to i.
     ResultChange(r".*", (r"citext",), revision=7, when=_takes_citext, is_rare=True),
-    # Only ASCII has letters under COLLATE "C". ILIKE follows Turkish in the definitions of tables too.
+    # Under COLLATE "C", only ASCII characters are letters. ILIKE follows Turkish rules in table definitions too.
     ResultChange(r".*", (_CLASSIFYING, r"\bcollate\b"), revision=7, when=_has_own_ctype, is_reproducible=True),
-    # A backreference to a repeated or optional group holds by PostgreSQL's rules.
+    # A backreference to a repeated or optional group follows PostgreSQL's rules.
     ResultChange(
         r"substring|\w*regex\w*", (_CLASSIFYING, _BACKREFERENCE), revision=7, when=_may_refer_back, is_rare=True
     ),
     # Negative intervals have negative quarters.
     ResultChange(
         r"extract|date_part",
-        (r"extract|date_part", r"quarter|qtr|date_part\s*\(\s*[^\s']"),  # a unit that is no literal may be any
+        (r"extract|date_part", r"quarter|qtr|date_part\s*\(\s*[^\s']"),  # a non-literal unit could be any unit
         postgresql_version=18,
         when=_may_extract_quarter,
         is_reproducible=True,

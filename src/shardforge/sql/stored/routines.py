@@ -1,4 +1,4 @@
-"""Routines as statements that make them again.
+"""Prints the parts of the statement that recreates a routine.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_functiondef).
 """
@@ -18,7 +18,7 @@ _PARALLEL: Final = {"s": " PARALLEL SAFE", "r": " PARALLEL RESTRICTED", "u": ""}
 NAME_LISTS: Final = frozenset(
     {"search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries"}
 )
-"""The parameters whose value is a list of names, each quoted where it has to be."""
+"""The settings whose value is a list of names, each quoted if necessary."""
 _LISTED: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,][^,]*)', re.ASCII)
 
 
@@ -32,17 +32,17 @@ def quoted_body(routine: Routine) -> str:
 
 
 def has_block(routine: Routine) -> bool:
-    """Whether a body of SQL's standard is BEGIN ATOMIC, and not RETURN."""
+    """Whether an SQL-standard body is BEGIN ATOMIC rather than RETURN."""
     return not routine.source or routine.source.endswith(";\n")
 
 
 def source_of(routine: Routine, texts: Sequence[str]) -> str:
-    """Such a body with these statements."""
+    """The stored source of an SQL-standard body with these statements."""
     return "".join(f"{text};\n" for text in texts) if has_block(routine) else texts[0]
 
 
 def standard_body(routine: Routine) -> str:
-    """RETURN or BEGIN ATOMIC, as it is stored."""
+    """The RETURN or BEGIN ATOMIC clause, from the stored source."""
     if not has_block(routine):
         return f"RETURN {routine.source.removeprefix('SELECT ')}"
     lines = "".join(f" {line}\n" for line in routine.source.splitlines())

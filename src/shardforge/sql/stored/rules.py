@@ -1,8 +1,9 @@
-"""Rules applied to parse trees: from a statement and an action, the statement that is carried out.
+"""Applies rewrite rules to parse trees: combines a statement and a rule action into the statement to execute.
 
-The rows that the statement is about become a subquery, whose columns are called `old.x` and `new.x`. The action is
-joined with it. So an action runs once for all rows, and sees what PostgreSQL's rewriter lets it see: values of `new`
-are computed again each time.
+The rows that the original statement affects become a subquery with columns named `old.x` and `new.x`, and the action is
+joined with it. An action therefore runs once for all rows, and behaves as under PostgreSQL's rewriter: the values of
+`new` are recomputed at each use.
+
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteRuleAction, rewriteTargetListIU).
 """
 
@@ -46,14 +47,14 @@ Node = dict[str, Any]
 ROWS: Final = "*RULE*"
 """The name of the subquery with the statement's rows."""
 WHOLE: Final = "whole"
-"""Marks the row that is made of all columns of `old` or `new`, so that a stored rule has those of later too."""
+"""Marks a row built from all columns of `old` or `new`, so that a stored rule also includes columns added later."""
 _ACTION: Final = "*ACTION*"
 _SOURCE: Final = "*SOURCE*"
 _SIDES: Final = ("old", "new")
 _CUT: Final = frozenset({1042, 1043, 1560, 1562})
-"""char, varchar, bit and varbit: an explicit cast would cut a value that is too long, instead of refusing it."""
+"""char, varchar, bit and varbit. An explicit cast to these would truncate an overlong value instead of failing."""
 _NOT_RETURNED: Final[Node] = {"RETURNING a column that is newer than the rule": {}}
-"""The binder refuses a node that it does not know, by its name."""
+"""A placeholder node. The binder rejects an unknown node, and puts its name into the error."""
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
 
 
@@ -94,16 +95,16 @@ def target(value: Node, name: str) -> Node:
 
 
 def typed(value: Node, column: Column) -> Node:
-    """A value as one of a column's type. A literal is read by its own definition."""
+    """Cast a value to a column's type. A literal is still bound within the definition that it came from."""
     text = type_or_domain(column.type_oid, -1 if column.type_oid in _CUT else column.typmod, column.domain)
     return {"TypeCast": {"arg": value, "typeName": parse_type_name(text), MARK: definition_of(*value.values())}}
 
 
-# ---- the rows that a statement is about ----------------------------------------------------------
+# ---- the rows that a statement affects -----------------------------------------------------------
 
 
 def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View, column: Column) -> Node:
-    """A value for a column of a relation. None and DEFAULT give its default; a generated column has none yet."""
+    """The value for a column. None and DEFAULT give the column's default, which is NULL for a generated column."""
     if value is not None and "SetToDefault" not in value:
         return typed(value, column)
     if column.identity and column.default is None:
@@ -115,7 +116,7 @@ def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View,
 
 
 def _substituted(node: Any, alias: str, values: Mapping[str, Node]) -> Any:
-    """An expression with values in place of the columns of the relation `alias`."""
+    """Substitute `values` for the columns of the relation `alias` in an expression."""
     if isinstance(node, list):
         return [_substituted(item, alias, values) for item in node]
     if not isinstance(node, dict):
@@ -127,19 +128,19 @@ def _substituted(node: Any, alias: str, values: Mapping[str, Node]) -> Any:
 
 
 class StatementRows:
-    """The rows that an INSERT, UPDATE or DELETE affects, as expressions over its own FROM.
+    """The rows that an INSERT, UPDATE or DELETE affects, as expressions over the statement's own FROM list.
 
-    `old` and `new` have the columns of the relation with the rules, which the statement may name through views.
+    `old` and `new` have the columns of the relation that has the rules. The statement may target it through views.
     """
 
     def __init__(self, catalog: CatalogSnapshot, ruled: Ruled, node: Node, width: Callable[[Node], int]) -> None:
-        """`width`: how many columns a SELECT has."""
+        """`width` returns the number of columns of a SELECT."""
         self._catalog = catalog
         self.relation, self._views = ruled.relation, ruled.views
         self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
         self._reveals = bool(self._views) or definition_of(self.node).has_bindings
-        """Whether the statement may lack today's names for the columns."""
+        """Whether the statement may not know the columns by their current names."""
         self.columns = [c for c in with_view_defaults(self._views, self.relation) if not c.dropped and not c.hidden]
         self._width = width
         self._alias = self.node["relation"].get("alias", {}).get("aliasname", self.node["relation"]["relname"])
@@ -148,12 +149,12 @@ class StatementRows:
         """Whether the statement inserts a single row of VALUES."""
 
     def range_var(self) -> Node:
-        """The statement's relation, over which `value` can be used."""
+        """The statement's target relation, as a FROM item against which `value` resolves."""
         given: Node = self.node["relation"]
         return {**given, "reveals": self.relation.id} if self._reveals else given
 
     def rows(self) -> Node:
-        """The SELECT of them."""
+        """The SELECT that returns the affected rows."""
         if self.kind == "InsertStmt":
             return self._inserted()
         sides = _SIDES if self.kind == "UpdateStmt" else _SIDES[:1]
@@ -161,7 +162,7 @@ class StatementRows:
         return select(targets, self._from(self.range_var()), self._where())
 
     def asked(self) -> Node:
-        """A SELECT that takes the rights which the statement's own expressions take."""
+        """A SELECT that requires the same privileges as the statement's own expressions."""
         if self.kind == "InsertStmt":
             return self.with_ctes(self._inserted())
         values = [target(value, name) for name, value in self.assigned.items()] or [target(_NULL, "one")]
@@ -177,7 +178,7 @@ class StatementRows:
         return {**self.node["relation"], "written": True}
 
     def value(self, side: str, name: str) -> Node:
-        """A column of `old` or `new`, over the FROM of an UPDATE or DELETE."""
+        """A column of `old` or `new`, as an expression over the FROM list of an UPDATE or DELETE."""
         column = next((one for one in self.columns if one.virtual and one.name == name), None)
         if column is not None and side == "new":
             return self._computed(column, {c.name: self.value(side, c.name) for c in self.columns if not c.virtual})
@@ -186,7 +187,7 @@ class StatementRows:
         return reference(BELOW if self._reveals else self._alias, name)
 
     def writable(self) -> dict[str, str]:
-        """The columns that an INSERT can give, by the statement's names for them."""
+        """The columns that an INSERT can set, keyed by the names that the statement uses for them."""
         names = {column.name: column.name for column in self.columns if column.generated is None}
         for view, below in self._upwards():
             by_source = {source: name for name, source in sources(view, below).items()}
@@ -194,17 +195,17 @@ class StatementRows:
         return names
 
     def _upwards(self) -> Iterator[tuple[View, Table | View]]:
-        """The views, each with the relation below it, the innermost first."""
+        """The views, each with the relation below it, innermost first."""
         return zip(self._views[::-1], (self.relation, *self._views[::-1]), strict=False)
 
     @property
     def has_conditions(self) -> bool:
-        """Whether the rows that are changed are not simply all."""
+        """Whether the statement, or a view that it goes through, restricts the affected rows."""
         in_views = any("whereClause" in select_of(view) for view in self._views)
         return in_views or any(clause in self.node for clause in ("whereClause", "fromClause", "usingClause"))
 
     def with_ctes(self, made: Node) -> Node:
-        """A statement that may name the WITH queries of this one."""
+        """Add this statement's WITH queries to another statement."""
         own = self.node.get("withClause")
         if own is None:
             return made
@@ -219,7 +220,7 @@ class StatementRows:
         return [self.node["whereClause"]] if "whereClause" in self.node else []
 
     def returned(self, wanted: list[Node], action: Node) -> list[Node]:
-        """The entries of a RETURNING, over an action whose own RETURNING gives the relation's columns."""
+        """Rewrite a RETURNING list in terms of an action whose own RETURNING list supplies the relation's columns."""
         given = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
         pairs = zip(definition_of(action).columns(self.relation), given, strict=False)
         by_number = {column.id: value for (_, column), value in pairs if column is not None}
@@ -255,7 +256,7 @@ class StatementRows:
         return dict(zip(self._below(columns, "UPDATE"), values, strict=True))
 
     def _written(self, names: Sequence[str]) -> list[Column]:
-        """Columns of the relation that the statement names. Raises: 42703."""
+        """Resolve column names of the statement's target relation. Raises: 42703."""
         by_name = {column.name: column for column in shown_columns(self._named)}
         for name in names:
             if name not in by_name:
@@ -268,7 +269,7 @@ class StatementRows:
     # ---- INSERT ----------------------------------------------------------------------------------
 
     def _values(self) -> list[list[Node]] | None:
-        """The lists of VALUES; None for another query."""
+        """The rows of VALUES, or None if the source is another kind of query."""
         source = self.node.get("selectStmt", {}).get("SelectStmt")
         if source is None:
             return [[]]
@@ -282,7 +283,7 @@ class StatementRows:
         return lists is not None and len(lists) == 1
 
     def _given(self, count: int) -> list[str]:
-        """The columns of `new` that `count` values are for."""
+        """The columns of `new` that receive `count` values."""
         found = self._written([item["ResTarget"]["name"] for item in self.node.get("cols", [])])
         found = found or shown_columns(self._named)[:count]
         if len(found) < count:
@@ -316,13 +317,13 @@ class StatementRows:
         return [self._computed(column, row) if column.virtual else row[column.name] for column in self.columns]
 
     def _computed(self, column: Column, row: Mapping[str, Node]) -> Node:
-        """A virtual column of `new`, over the values of the others."""
+        """A virtual column of `new`, computed from the values of the other columns."""
         assert column.generated is not None, "it is virtual"
         return typed(_substituted(stored_expression(column.generated), "", row), column)
 
 
 def _part(value: Node) -> Node:
-    """A value of SET, also one of those that `(a, b) = ...` gives."""
+    """The value of one SET item, including one column of `(a, b) = ...`."""
     multiple = value.get("MultiAssignRef")
     if multiple is None:
         return value
@@ -338,7 +339,7 @@ def _part(value: Node) -> Node:
     return {"SubLink": {"subLinkType": "EXPR_SUBLINK", "subselect": {"SelectStmt": one}}}
 
 
-# ---- texts of rules ------------------------------------------------------------------------------
+# ---- rule conditions and actions -----------------------------------------------------------------
 
 
 def replaced(
@@ -348,9 +349,9 @@ def replaced(
     value: Callable[[str, str], Node],
     sides: Sequence[str] = _SIDES,
 ) -> Any:
-    """The tree with `value(side, column)` for the columns of `old` and `new`.
+    """Replace the columns of `old` and `new` in a tree by `value(side, column)`.
 
-    What has none of them stays the same object. Raises: 42703, and 42P17 for a side that the event has not.
+    Subtrees without such columns keep their identity. Raises: 42703, or 42P17 if the event lacks that side.
     """
     names = [column.name for column in shown_columns(relation)]
 
@@ -378,13 +379,13 @@ def replaced(
         return _same_or(items, [one for each in items for one in several(each)])
 
     def inside(kind: str, key: str, inner: Any) -> Any:
-        """`new.*` stands for the columns in select lists, VALUES and ROW, and for the whole row anywhere else."""
+        """Visit a child. `new.*` expands to columns in select lists, VALUES and ROW, and is the whole row elsewhere."""
         if key in ("targetList", "exprs") or (kind, key) in (("RowExpr", "args"), ("valuesLists", "items")):
             return expanded(inner)
         return visit(inner, kind if key == "List" else key)
 
     def several(item: Any) -> list[Any]:
-        """An entry of a list, or those that `new.*` stands for."""
+        """An entry of a list, or the entries that `new.*` expands to."""
         inner = item["ResTarget"].get("val") if isinstance(item, dict) and "ResTarget" in item else item
         found = side_of(inner)
         if found is None or "A_Star" not in found[1][0]:
@@ -415,7 +416,7 @@ def _same_or(old: list[Any], new: list[Any]) -> list[Any]:
 
 
 def row_type_name(relation: Table | View) -> Node:
-    """The type of a relation's rows, in a spelling that outlasts a rename."""
+    """The name of a relation's row type, spelled by oid so that it survives a rename."""
     return parse_type_name(f"{STORED_COMPOSITE}{relation.type_oid}")
 
 
@@ -430,7 +431,7 @@ def of_rows(side: str, name: str) -> Node:
 
 
 def with_sides(node: Any) -> Any:
-    """The tree with `old.x` and `new.x` again for the columns of `ROWS`."""
+    """Convert the columns of `ROWS` in a tree back to `old.x` and `new.x`."""
     if isinstance(node, list):
         return [with_sides(item) for item in node]
     if not isinstance(node, dict):
@@ -444,7 +445,7 @@ def with_sides(node: Any) -> Any:
 
 
 def names_rows(node: Any) -> bool:
-    """Whether a tree has a column of `ROWS`."""
+    """Whether a tree references a column of `ROWS`."""
     if isinstance(node, list):
         return any(map(names_rows, node))
     if not isinstance(node, dict):
@@ -454,7 +455,7 @@ def names_rows(node: Any) -> bool:
 
 
 def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Node) -> Node:
-    """An INSERT of several rows of VALUES that can be read as a subquery: with types, and with values for DEFAULT."""
+    """Make the VALUES of a multi-row INSERT usable as a subquery, by adding casts and expanding DEFAULT."""
     node = with_current_names(catalog, path, action.get("InsertStmt", {}))
     inner = node.get("selectStmt", {}).get("SelectStmt", {})
     if len(inner.get("valuesLists", ())) < 2 or "cols" not in node:
@@ -463,7 +464,7 @@ def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Nod
     entries = [item["ResTarget"] for item in node["cols"]]
     rows = [item["List"]["items"] for item in inner["valuesLists"]]
     if not isinstance(named, Table | View) or any(len(row) != len(entries) for row in rows):
-        return action  # the binder says what is wrong
+        return action  # the binder reports the error
     known = {column.name for column in shown_columns(named)}
     if any("indirection" in entry or entry["name"] not in known for entry in entries):
         return action
@@ -478,7 +479,7 @@ def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Nod
 
 
 def _lateral(item: Node) -> Node:
-    """A FROM item whose subqueries may use `old` and `new`."""
+    """Mark the subqueries of a FROM item LATERAL if they use `old` or `new`."""
     if "JoinExpr" in item:
         join = item["JoinExpr"]
         sides = {side: _lateral(join[side]) for side in ("larg", "rarg")}
@@ -489,7 +490,7 @@ def _lateral(item: Node) -> Node:
 
 
 def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> Node:
-    """An action carried out for the rows, those for which the conditions hold; None: once."""
+    """Join an action with `rows`, filtered by the conditions. If `rows` is None, the action runs once."""
     ((kind, node),) = action.items()
     source = [] if rows is None else [{"RangeSubselect": {**subquery(rows, ROWS)["RangeSubselect"], "qualified": True}}]
     if kind == "NotifyStmt" or (not source and not conditions):
@@ -512,7 +513,7 @@ def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> 
 
 
 def with_names(action: Node) -> Node:
-    """A SELECT with names for its columns, which are those that they have before `replaced`."""
+    """Give a SELECT's columns explicit names, so that `replaced` does not change them."""
     ((kind, node),) = action.items()
     if kind != "SelectStmt":
         return action
@@ -526,7 +527,7 @@ def with_names(action: Node) -> Node:
 
 
 def without_rules(node: Node, relation: Table | View) -> Node:
-    """A statement for which the rules of this relation have been applied."""
+    """Mark a statement to show that this relation's rules have been applied."""
     ((kind, inner),) = node.items()
     named = inner["relation"]
     return {kind: {**inner, "relation": {**named, "ruled": (*named.get("ruled", ()), relation.id)}}}
@@ -536,7 +537,7 @@ def without_rules(node: Node, relation: Table | View) -> Node:
 
 
 def ruled(catalog: CatalogSnapshot) -> Iterator[tuple[Table | View, Rule]]:
-    """Every rule that somebody has made, and whose it is."""
+    """Every user-defined rule, with its relation."""
     relations: Iterable[Table | View] = chain(catalog.tables(), catalog.views())
     for relation in relations:
         for rule in relation.rules:

@@ -1,4 +1,4 @@
-"""Names and stored text as a session reads them: without needless schemas, and strings without escapes."""
+"""Formats names and stored text for a session: omits unnecessary schemas, and prints strings without escapes."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ _CONSTANT: Final = re.compile(
     rf"|{re.escape(STORED_RANGE)}\d+)\b(?:\[\])?)|{_STRING.pattern}",
     re.DOTALL,
 )
-"""A constant that is printed by the session's settings, or else any other string, which may look like one inside."""
+"""Matches a constant whose output depends on session settings. Other strings match too, so they are skipped whole."""
 
 
 def plain_strings(text: str) -> str:
-    r"""`E'a\\b'` as `'a\b'`: the text is to be read with standard_conforming_strings."""
+    r"""Convert `E'a\\b'` to `'a\b'`. The result assumes standard_conforming_strings."""
     if "E'" not in text:
         return text
     return _STRING.sub(lambda m: m[0] if m[1] is None else "'" + m[1].replace("\\\\", "\\") + "'", text)
@@ -51,15 +51,15 @@ def plain_strings(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """The session that reads a definition. A name has its schema where the search path would not find it."""
+    """The session for which a definition is printed. Names are schema-qualified if its search path misses them."""
 
     catalog: CatalogSnapshot
     search_path: Sequence[str]
     settings: BindSettings
-    """The settings that decide how constants are written, and that know the labels of enums."""
+    """The settings that determine how constants are printed. They also supply enum labels."""
 
     def relation_name(self, relation: Relation, *, qualified: bool = False) -> str:
-        """A relation's name as SQL. `qualified`: with its schema in any case."""
+        """A relation's SQL name. With `qualified`, it always includes the schema."""
         if not qualified and self.catalog.is_visible(relation, self.search_path):
             return quote_identifier(relation.name)
         schema, name = self.catalog.qualified_name(relation)
@@ -75,7 +75,7 @@ class Reader:
         return None if composite is None else user_type_name(composite, self.catalog, self.search_path)
 
     def type_name(self, oid: int, typmod: int | None = -1) -> str:
-        """A type's name with its modifier, as format_type gives it; ??? for no type."""
+        """A type's name with its modifier, as format_type returns it. An unknown type gives ???."""
         catalog = self.catalog
         if (oid >= ENUM_OIDS.start or oid in COMPOSITE_OIDS) and catalog.type_by_id(oid) is None:
             return UNNAMED
@@ -94,7 +94,7 @@ class Reader:
         return UNNAMED if relation is None else self.relation_name(relation) + "[]" * (oid != relation.type_oid)
 
     def schema_of(self, oid: int, schema_id: int) -> str:
-        """The schema of a function or operator. `schema_id`: that of a user's own, else 0."""
+        """The schema name of a function or operator. `schema_id` is that of a user-defined one, otherwise 0."""
         extension = self.catalog.extensions.owner_of(oid)
         schema = self.catalog.schema_by_id(schema_id if extension is None else extension.schema_id)
         if schema is not None:
@@ -106,18 +106,21 @@ class Reader:
         return self.with_names(_CONSTANT.sub(self._constant, text) if "'::" in text else text)
 
     def with_names(self, text: str) -> str:
-        """The same for text that is bound again. Its times stay, because a zone's abbreviation may be ambiguous."""
+        """As `visible`, for text that is bound again.
+
+        Times are not reformatted, as zone abbreviations are ambiguous.
+        """
         return plain_strings(visible_names(text, self.catalog, self.search_path))
 
     def _constant(self, found: re.Match[str]) -> str:
-        """A stored oid by its name, and a stored time in the session's zone and style."""
+        """Print a stored oid as a name, and a stored time in the session's zone and style."""
         text, written = found[1], found[2]
-        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # `visible_names` has those
+        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # left to `visible_names`
             return found[0]
         if written == "regclass":
             text = (self.name_by_id(int(text)) if text.isdecimal() else None) or text
         else:
-            with suppress(QueryError):  # the text of a definition that no longer binds may be anything
+            with suppress(QueryError):  # a definition that no longer binds may contain anything
                 oid = resolve_type_name(parse_type_name(written), BindEnvironment(self.catalog)).oid
                 text = output_function(oid, self.settings)(input_function(oid, STORED_TEXT)(text))
         return f"{quote_literal(text)}::{written}"

@@ -1,7 +1,9 @@
-"""Decides which stored results are stale: those computed before a declared change (docs/internals/semantics.md). PURE.
+"""Determines which stored results are stale because they predate a declared change of a function. PURE.
 
-Invariant: the answer follows from descriptors alone. So all processes, a standby and a restored database agree at once,
-and no statement depends on the job that rebuilds.
+See docs/internals/semantics.md.
+
+Invariant: the result depends only on descriptors. All processes, a standby and a restored database therefore agree
+immediately, and no statement depends on the rebuild job.
 """
 
 from __future__ import annotations
@@ -31,20 +33,20 @@ _REMEMBERED_MAX: Final = 4096
 
 
 class Dependency(NamedTuple):
-    """A change of results that concerns an expression."""
+    """A change of results that affects an expression."""
 
     change: ResultChange
     is_direct: bool
-    """Whether the expression calls the function itself, and not through a user's function."""
+    """Whether the expression calls the function directly, rather than through a user-defined function."""
 
 
 def semantics_of(database: Database) -> Semantics:
-    """The semantics of a database's statements."""
+    """The semantics under which a database's statements currently run."""
     return Semantics(database.revision or UNRECORDED, database.postgresql_version, database.version_changes)
 
 
 def expressions_of(part: Index | Column | Table) -> tuple[str, ...]:
-    """The expressions whose results an index or a column stores, or by which a partitioned table places rows."""
+    """The expressions whose results an index or a column stores, or by which a partitioned table routes rows."""
     if isinstance(part, Index):
         return tuple(part.texts)
     if isinstance(part, Column):
@@ -55,7 +57,10 @@ def expressions_of(part: Index | Column | Table) -> tuple[str, ...]:
 
 
 def record_for(catalog: CatalogSnapshot, table: Table, texts: Iterable[str]) -> Semantics | None:
-    """The record for results that are computed now. A user's function always gets one, as its body may be replaced."""
+    """The semantics to record for results computed now.
+
+    Calls of user functions always need one, as bodies can change.
+    """
     calls = list(_calls(catalog, table, texts))
     needs_one = any(call.proc >= FIRST_USER_OID or _dependencies(catalog, call) for call in calls)
     return semantics_of(catalog.database) if needs_one else None
@@ -64,19 +69,19 @@ def record_for(catalog: CatalogSnapshot, table: Table, texts: Iterable[str]) -> 
 def missed_changes(
     catalog: CatalogSnapshot, table: Table, part: Index | Column | Table, record: Semantics | None
 ) -> list[Dependency]:
-    """The changes between the recorded semantics and the database's that concern a part of a table."""
+    """The changes between the recorded and the current semantics that affect a part of a table."""
     texts = expressions_of(part)
     if not texts or record == (now := semantics_of(catalog.database)):
         return []
     missed = [one for one in _remembered(catalog.unrecorded(), table, texts) if _lies_between(one.change, record, now)]
     if all(one.is_direct for one in missed):
         return missed
-    # A new body can end the staleness without any change of the table, so a cached plan must have read the bodies.
+    # A new function body can end the staleness without changing the table, so a cached plan must depend on the bodies.
     return [one for one in _dependencies_of(catalog, table, texts) if _lies_between(one.change, record, now)]
 
 
 def is_stale(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
-    """Whether a query might find other rows by an index than by reading the table."""
+    """Whether an index scan might return different rows than a table scan."""
     if catalog.database.revision >= KEYS_CHANGED and has_older_entries(table, index):
         return True
     missed = missed_changes(catalog, table, index, index.semantics)
@@ -84,7 +89,7 @@ def is_stale(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
 
 
 def has_stale_key(catalog: CatalogSnapshot, table: Table) -> bool:
-    """Whether the encoding of a table's partition key has changed, or the results of its expressions."""
+    """Whether the encoding of a table's partition key, or the results of its expressions, have changed."""
     key = table.partitioning
     if key is None:
         return False
@@ -93,8 +98,8 @@ def has_stale_key(catalog: CatalogSnapshot, table: Table) -> bool:
 
 
 def refuse_stale_rows(catalog: CatalogSnapshot, table: Table) -> None:
-    """Raises: 55000 if the rows of a temporary table hold former results, or lie under them. No job renews those."""
-    if not catalog.database.revision:  # nothing can be renewed yet
+    """Raises: 55000 if a temporary table stores stale results or is keyed by them. No job rebuilds such tables."""
+    if not catalog.database.revision:  # nothing can be rebuilt yet
         return
     if has_stale_key(catalog, table) or (table.partitioning is None and has_older_row_keys(table)):
         raise _outdated(table, "key", "Run REINDEX TABLE")
@@ -113,10 +118,10 @@ def _outdated(table: Table, part: str, remedy: str) -> QueryError:
 
 
 def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
-    """The table for its writers. A constraint's index has the state 'stale' if they cannot compute its old entries.
+    """The table as writers see it. A constraint's index is marked 'stale' if they cannot compute its old entries.
 
-    The former meaning is enforced only until the rebuild, which a temporary table never gets.
-    Until a database has a revision, nothing can be rebuilt, so its tables are written as release 0.6.0 writes them.
+    The old semantics are enforced only until the rebuild, which never happens for a temporary table. A database without
+    a revision cannot rebuild anything, so its tables are written as in release 0.6.0.
     """
 
     def marked(index: Index) -> Index:
@@ -134,7 +139,7 @@ def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
 
 
 def as_recorded[E: tree.Expression | None](expression: E, record: Semantics | None) -> E:
-    """An index's expression with the functions that have computed its entries, as far as this release has them."""
+    """Rewrite an index expression to call the function variants that computed its entries, where they still exist."""
 
     def change(node: Any) -> Any:
         if not isinstance(node, Application):
@@ -151,10 +156,11 @@ def as_recorded[E: tree.Expression | None](expression: E, record: Semantics | No
 
 
 def as_restored(table: Table, source: Database, target: Database) -> Table:
-    """A table of a backup with its records for a living database, which has its own count of version changes.
+    """Adapt the semantics records of a backed-up table to an existing database, which has its own `version_changes`.
 
-    Raises: 55000 if that database has an earlier revision. Its writers would store former results under a record that
-    is current after the raise. 0A000 if it has other letters, under which the table's expressions may not hold.
+    Raises: 55000 if the target has an earlier revision, because its writers would store old results under a record that
+    looks current once the revision is raised. Raises 0A000 if the target classifies letters differently, because the
+    table's expressions may then not hold.
     """
     parts: tuple[Index | Column | Table, ...] = (table, *table.indexes, *table.columns)
     if source.letters != target.letters and (table.checks or any(map(expressions_of, parts))):
@@ -199,7 +205,10 @@ def _lies_between(change: ResultChange, record: Semantics | None, now: Semantics
 
 
 def _remembered(catalog: CatalogSnapshot, table: Table, texts: tuple[str, ...]) -> list[Dependency]:
-    """The dependencies of some expressions. The planner asks for each path, and binding costs more than planning."""
+    """The cached dependencies of some expressions.
+
+    The planner asks once per path, and binding costs more than planning.
+    """
     known: dict[object, tuple[object, list[Dependency]]] = catalog.derived.setdefault(Dependency, {})
     key, inputs = (table.id, texts), (table.columns, table.text_order, catalog.routines, catalog.database)
     if key not in known or known[key][0] != inputs:
@@ -217,7 +226,7 @@ def _calls(catalog: CatalogSnapshot, table: Table, texts: Iterable[str]) -> Iter
     for text in texts:
         try:
             bound = bind_table_expression(text, table, BindEnvironment(catalog=catalog, search_path=()))
-        except DatabaseError:  # it cannot be evaluated either, and a query of the table must still be planned
+        except DatabaseError:  # it cannot be evaluated either, but queries on the table must still be planned
             continue
         yield from (node for node in walk.nodes(bound) if isinstance(node, Application))
 
@@ -231,7 +240,7 @@ def _dependencies(catalog: CatalogSnapshot, call: Application) -> list[Dependenc
 
 
 def _words_for(call: Application) -> Iterator[str]:
-    """What a call gives a body, spelled as the body could have spelled it."""
+    """Describe a call's collation, types and constants in the words that a function body would use for them."""
     if isinstance(call, tree.Call):
         yield from ("collate",) if call.collation else ()
         yield from ("citext" for arg in call.args if innermost(arg.type) == CITEXT)
@@ -239,7 +248,7 @@ def _words_for(call: Application) -> Iterator[str]:
 
 
 def _bodies(catalog: CatalogSnapshot, oid: int) -> Iterator[str]:
-    """The text of a user's function, and of all that it may call, by name or by operator and in any schema."""
+    """The source of a user-defined function and of all that it may call, by name or by operator, in any schema."""
     routines, waiting, seen = catalog.routines, [oid], {oid}
     while waiting:
         routine = routines.stored(waiting.pop())

@@ -1,4 +1,4 @@
-"""Triggers as statements that make them again, and as numbers of pg_trigger.
+"""Prints triggers as CREATE TRIGGER statements and as pg_trigger values, and binds their WHEN conditions.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_triggerdef_worker), src/include/catalog/pg_trigger.h.
 """
@@ -27,7 +27,7 @@ _TIMINGS: Final = {"a": ("AFTER", 0), "b": ("BEFORE", 2), "i": ("INSTEAD OF", 64
 def bind_condition(
     environment: BindEnvironment, table: Table, node: Node, named: Table
 ) -> tuple[Expression, dict[int, tuple[str, str]]]:
-    """A WHEN over the rows `old` and `new`, and what its columns are called: (row, name in `named`)."""
+    """Bind a WHEN condition over `old` and `new`. Also returns each column's (row, name in `named`)."""
     shared = Shared(environment)
     definition = definition_of(*node.values())
     shared.silent = definition.is_fixed or definition.is_spelled
@@ -42,10 +42,10 @@ def bind_condition(
 
 
 def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> Node:
-    """The tree that evaluates a trigger's WHEN.
+    """The parse tree that evaluates a trigger's WHEN condition.
 
-    It computes the virtual columns which it names, since the rows of a trigger have NULL there.
-    A whole row has the column order of the table on which the trigger was created, which a partition may not have.
+    Virtual columns are replaced by their expressions, because a trigger's rows hold NULL in them. A whole row uses the
+    column order of the table on which the trigger was created, which may differ from a partition's.
     """
     condition = trigger.condition
     assert condition is not None, "asked of triggers with a WHEN"

@@ -1,4 +1,4 @@
-"""Gives an expression of the former spelling its bindings."""
+"""Converts an expression in the legacy format to one with bindings."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from shardforge.sql.stored.expressions import NewExpression, bind_at
 
 
 def converted(env: BindEnvironment, place: Place, text: str) -> str:
-    """The same expression with bindings. Raises: what binding raises, and 0A000 unless both give the same tree."""
+    """The equivalent expression with bindings. Raises: binding errors, and 0A000 if the two bind to different trees."""
     catalog, before = env.catalog, bind_at(place, text, env)
-    # A function is bound by its oid and gets its name afterwards, because a later namesake may fit the call too.
+    # Bind functions by oid and name them afterwards, because a newer function of the same name may match the call too.
     named = visible_names(text if place.table is None else visible_row(text, place.table), catalog, (), routines=False)
     new = NewExpression(parse_expression(named), place, is_spelled=True)
     bound = bind_at(place, new.node, env)
@@ -25,7 +25,7 @@ def converted(env: BindEnvironment, place: Place, text: str) -> str:
         known = catalog.routines.get(name.oid) if ROUTINE.fullmatch(".".join(name.written)) else None
         if known is not None and (schema := catalog.schema_by_id(known.routine.schema_id)) is not None:
             labels[name.written] = schema.name, known.routine.name
-    if new.definition.bindings().rows:  # folding may have removed a row whose fields the text relies on
+    if new.definition.bindings().rows:  # constant folding may have removed a row whose fields the text needs
         bound = bind_at(place, new.node, replace(env, keep_conversions=True))
     stored = new.stored(catalog, bound, labels)
     if not same(before, bind_at(place, stored, env)):

@@ -1,6 +1,8 @@
-"""Writes a bound expression exactly as release 0.6.0 does, whose nodes print and compare the stored text itself.
+"""Writes a bound expression exactly as release 0.6.0 does, because its nodes print and compare the text directly.
 
-It has PostgreSQL's plain form, with every implicit cast written out, and with oids in the place of users' names.
+The text has PostgreSQL's non-pretty form, with every implicit cast written out, and with oids instead of the names of
+user-defined objects.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr).
 """
 
@@ -38,7 +40,7 @@ from shardforge.sql.types.xml import sql_name
 
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
 _BEFORE_CASE: Final = re.compile(" *\0")
-"""Matches the mark before a CASE, where PostgreSQL begins a line."""
+"""Matches the marker before a CASE, where PostgreSQL starts a new line."""
 
 
 def _operator_of(proc: int) -> str | None:
@@ -49,19 +51,19 @@ def _operator_of(proc: int) -> str | None:
     return _operators().get(proc)
 
 
-@lru_cache(maxsize=1)  # it yields, so a simulation must be able to forget it
+@lru_cache(maxsize=1)  # filling it yields, so a simulation must be able to clear it
 def _operators() -> dict[int, str]:
     return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
 
 
 def _spelled(proc: int) -> str:
-    """The operator of a function as stored text has it: that of an extension behind the function's oid."""
+    """A function's operator as stored text spells it. An extension's operator is qualified by the function's oid."""
     name = _operator_of(proc) or "="
     return f"OPERATOR({STORED_EXTENSION}{proc}.{name})" if proc in pgdata.EXTENSION_OIDS else name
 
 
 def is_cast(expression: tree.Expression) -> bool:
-    """Whether the expression is a cast by function, by relabelling, by text, or to a length."""
+    """Whether the expression is a cast: by function, by relabelling, through text, or to a length."""
     if isinstance(expression, _CASTS):
         return True
     if not isinstance(expression, tree.Call) or not expression.args:
@@ -86,23 +88,23 @@ def former_text(
     *,
     whole_rows: bool = False,
 ) -> str:
-    """The expression as SQL; `columns` maps column ids to names, or to (row, name).
+    """The expression as SQL. `columns` maps column ids to names, or to (row, name).
 
-    With `whole_rows`, a whole row follows the columns of its table. Otherwise it is a ROW of today's columns.
-    Raises: 0A000 for a subquery.
+    With `whole_rows`, a whole-row reference is kept, so it tracks changes to the table's columns. Otherwise it becomes
+    a ROW of the current columns. Raises: 0A000 for a subquery.
     """
     expression = walk.rewrite(expression, _as_in_0_6)
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
 
 
 def value_function(node: Node) -> str:
-    """CURRENT_DATE and its kin, as written."""
+    """CURRENT_DATE or a similar SQL value function, as written."""
     word = str(node["op"]).removeprefix("SVFOP_").removesuffix("_N")
-    return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser leaves a 0 out
+    return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser omits a 0
 
 
 def with_typed_fields(env: BindEnvironment, expression: tree.Expression, column: Column) -> tree.Expression:
-    """A ROW whose literals are read as the column's fields now. Later there is no session to read an enum's label."""
+    """Parse the literals of a ROW as the column's field types now. Later there is no session to resolve enum labels."""
     if not isinstance(expression, tree.RowExpr) or expression.type != RECORD:
         return expression
     scope = Scope(Shared(env))
@@ -111,7 +113,7 @@ def with_typed_fields(env: BindEnvironment, expression: tree.Expression, column:
 
 
 def without_implicit(expression: tree.Expression, node: Node) -> tree.Expression:
-    """Without a cast at the top that the user did not write: storing puts it back."""
+    """Strip top-level casts that the user did not write. The assignment adds them back."""
     if "TypeCast" not in node and "FuncCall" not in node and not isinstance(expression, tree.Const):
         while is_cast(expression):
             expression = cast_argument(expression)
@@ -145,7 +147,7 @@ class _Printer:
             case tree.Relabel() | tree.IoCast() | tree.ArrayCast() | tree.LengthCoercion():
                 return self._cast(e)
             case tree.Placeholder():
-                return "VALUE"  # of a domain's rule: no other expression that is printed has one
+                return "VALUE"  # only a domain's check has one here
             case tree.BoolOp():
                 return self._boolean(e)
             case tree.NullTest():
@@ -209,7 +211,7 @@ class _Printer:
         return self._fields(e.args) + (f"::{format_type(e.type)}" if is_composite(e.type) and not e.whole else "")
 
     def _fields(self, items: tuple[tree.Expression, ...]) -> str:
-        """A ROW. A bare `t.*` would stand for its columns there."""
+        """A ROW. A bare `t.*` would expand to its columns there."""
         texts = (f"COALESCE({self.show(item)})" if self._stays_whole(item) else self.show(item) for item in items)
         return f"ROW({', '.join(texts)})"
 
@@ -222,7 +224,7 @@ class _Printer:
             return f"({left} {_spelled(e.proc)} {right})"
         if operator is not None and len(e.args) == 1:
             operand = self.show(e.args[0])
-            if operator == "-" and operand.replace(".", "").isdigit():  # a sign before a bare number would belong to it
+            if operator == "-" and operand.replace(".", "").isdigit():  # the sign would become part of the literal
                 operand = f"'{operand}'::{format_type(e.args[0].type)}"
             return f"({_spelled(e.proc)} {operand})"
         special = _SQL_SYNTAX.get(e.name)
@@ -296,7 +298,10 @@ class _Printer:
         return f"({word.join(map(self.show, e.args))})"
 
     def _branch(self, e: tree.Expression) -> str:
-        """One of several possible results. A NULL beside a whole row has no type, so that it fits a partition's row."""
+        """One alternative result.
+
+        A NULL next to a whole row is left untyped, so that it also fits a partition's row.
+        """
         is_null = isinstance(e, tree.Const) and e.value is None
         return "NULL" if is_null and self._whole_rows and e.type in ROW_OIDS else self.show(e)
 
@@ -305,7 +310,7 @@ class _Printer:
         self._depth += 1
         lines, tests = [f"\0{margin}CASE"], [test for test, _ in e.whens]
         compared = [test.args[1] for test in tests if isinstance(test, tree.Call) and test.proc < FIRST_USER_OID]
-        if e.subject is not None and walk.is_volatile(e.subject) and len(compared) == len(tests):  # it runs once
+        if e.subject is not None and walk.is_volatile(e.subject) and len(compared) == len(tests):  # evaluate it once
             lines, tests = [f"{lines[0]} {self.show(e.subject)}"], compared
         pairs = zip(tests, e.whens, strict=True)
         lines += [f"{margin}    WHEN {self.show(test)} THEN {self._branch(result)}" for test, (_, result) in pairs]
@@ -328,7 +333,7 @@ class _Printer:
 
 
 def _as_in_0_6(e: Any) -> tree.Expression | None:
-    """The nearest expression that release 0.6.0 can store (docs/internals/definitions.md#earlier-releases)."""
+    """The closest expression that release 0.6.0 can store (docs/internals/definitions.md#earlier-releases)."""
     simpler: tree.Expression
     match e:
         case tree.FieldSelect(arg=tree.RowExpr(args=fields, whole=False)) if e.arg.type in ROW_OIDS:

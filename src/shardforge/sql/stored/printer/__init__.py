@@ -1,8 +1,8 @@
-"""Prints all stored definitions as PostgreSQL does, for pg_get_viewdef, pg_get_expr and similar functions.
+"""Prints stored definitions as PostgreSQL does, for pg_get_viewdef, pg_get_expr and similar functions.
 
-The stored text is parsed and bound. The printer follows the parse tree, and takes each node's meaning from the binder
-(`bind.meanings`): types, implicit casts, functions, and the FROM item of each column. So the printed text means the
-same under the reader's search path. `state` dispatches each node to the module that registered it.
+The stored text is parsed and bound. The printer walks the parse tree, and takes each node's meaning from the binder
+(`bind.meanings`): its type, implicit casts, function, and the FROM item of each column. The printed text therefore has
+the same meaning under the reader's search path. `state` dispatches each node to the module that registered for it.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """
@@ -57,7 +57,7 @@ BoundNode = tuple[Node, BindEnvironment]
 
 
 def _printing_environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
-    """An environment in which a definition is bound to be printed. `search_path`: its own, if it has one."""
+    """The environment for binding a definition to print it. `search_path` is the definition's own, if it has one."""
     path = search_path or reader.search_path
     return BindEnvironment(reader.catalog, path, reader.settings).for_definition(Meanings())
 
@@ -86,7 +86,7 @@ def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
 
 
 def _as_stored(reader: Reader, text: str, error: QueryError) -> str:
-    """A definition that no longer binds, or has a construct that cannot be printed, must not stop a dump."""
+    """Fall back to the stored text, so that a definition that cannot be bound or printed does not abort a dump."""
     if not is_unbound(error):
         raise error
     return reader.visible(text)
@@ -99,14 +99,14 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
     except QueryError as error:
         return _as_stored(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
     select = node["SelectStmt"]
-    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")  # only a rename gives it one
+    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")  # set only by a rename
     p.ranges.former_names = {*query.former_names, alias, f"{alias}()"}
     with p.ranges.query(select["fromClause"]), p.qualifying(False):
         return finished(p.hidden(select["whereClause"]).text)
 
 
 def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], definition: Definition) -> Scope:
-    """A scope inside one that has rows of a table under these names."""
+    """A scope nested in one that provides rows of a table under the given names."""
     outer = Scope(Shared(env))
     for name in rows:
         outer.namespace.append(known_row(definition, table, open_row(outer, table, name, new_row(outer.shared, table))))
@@ -116,7 +116,7 @@ def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], de
 
 def expression_text(reader: Reader, stored: str, place: Place = _ALONE, style: Style = _PLAIN) -> str:
     """An expression of a table, a domain or a parameter."""
-    if not has_bindings(stored):  # its names are looked up with the reader's rights
+    if not has_bindings(stored):  # not cached: its names are resolved with the reader's privileges
         return _expression_text(reader, stored, place, style)
     texts, key = texts_for(reader), (stored, 0 if place.table is None else place.table.id, style)
     known = texts.get(key)
@@ -132,7 +132,7 @@ def _expression_text(reader: Reader, stored: str, place: Place, style: Style) ->
         node, row = expression_tree(stored), STORED_ROW
     else:
         stored = stored if place.table is None else visible_row(stored, place.table)
-        if not style.pretty:  # the former spelling has the plain form
+        if not style.pretty:  # the legacy format is already the non-pretty form
             return reader.with_names(stored) if style.exact else reader.visible(stored)
         node, row = None, "" if place.table is None else place.table.name
     try:
@@ -148,7 +148,7 @@ def _by_names(reader: Reader, stored: str) -> Node:
 
 
 def _printed_expression(reader: Reader, node: Node, place: Place, row: str, style: Style) -> str:
-    """`row` is the name that the tree has for its table."""
+    """`row` is the name by which the tree refers to its table."""
     env, table = _printing_environment(reader), place.table
     env.keep_conversions = True
     scope, p = Scope(Shared(env)), Printer(reader, env, style, definition_of(*node.values()), stored=True)
@@ -168,7 +168,7 @@ def _rule_head(reader: Reader, relation: Table | View, name: str, event: str, st
 
 
 def view_rule_text(reader: Reader, relation: View | Table, style: Style) -> str:
-    """CREATE RULE for the rule that a view is made of in PostgreSQL."""
+    """CREATE RULE for the _RETURN rule that implements a view in PostgreSQL."""
     return f"{_rule_head(reader, relation, '_RETURN', 'SELECT', style)} DO INSTEAD {view_text(reader, relation, style)}"
 
 

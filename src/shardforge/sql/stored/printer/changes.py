@@ -1,4 +1,4 @@
-"""Printing INSERT, UPDATE, DELETE, MERGE and NOTIFY, as the actions of rules and in the bodies of routines.
+"""Prints INSERT, UPDATE, DELETE, MERGE and NOTIFY, as they occur in rule actions and routine bodies.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_insert_query_def and similar functions).
 """
@@ -40,7 +40,7 @@ _OVERRIDING: Final = {
 
 
 def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
-    """A statement that is no query. Raises: 0A000 for one that cannot be printed."""
+    """Print a statement other than a query. Raises: 0A000 if it cannot be printed."""
     if kind == "NotifyStmt":
         payload = f", {quoted(node['payload'])}" if "payload" in node else ""
         return f"{p.line(inward=1)}NOTIFY {quote_identifier(node['conditionname'])}{payload}"
@@ -157,7 +157,7 @@ def _assignments(p: Printer, items: Sequence[Node]) -> str:
             member = list(members(p, several["source"]["RowExpr"]["args"]))[several["colno"] - 1]
             texts.append(f"{name} = {member_term(p, member, shown=False).text}")
         else:
-            if several["colno"] == 1:  # each column has a copy of the subquery, and the binder reads the first
+            if several["colno"] == 1:  # each column has a copy of the subquery, but only the first is bound
                 together, query = [], query_text(p, several["source"]["SubLink"]["subselect"], named=False)
             together.append(name)
             if several["colno"] == several["ncolumns"]:

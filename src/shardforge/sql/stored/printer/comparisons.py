@@ -1,4 +1,4 @@
-"""Printing operators, and the constructs that are made of them: IN, BETWEEN, comparisons of rows, subqueries.
+"""Prints operators and the constructs built from them: IN, BETWEEN, row comparisons and subquery comparisons.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_oper_expr, get_sublink_expr, generate_operator_name),
 src/backend/parser/parse_expr.c for what each construct becomes.
@@ -29,7 +29,7 @@ _BOOLEAN: Final = {"AND_EXPR": Kind.AND, "OR_EXPR": Kind.OR}
 
 
 def _operator_name(p: Printer, names: Sequence[str], left: int | None, right: int, made: tuple[int | None, int]) -> str:
-    """The operator for these operands, with its schema unless its bare name finds it for the converted ones."""
+    """The operator's name, schema-qualified unless the bare name resolves to it for the converted operand types."""
     row = find_operator(p.writer_scope, names, left, right, None)
     with suppress(QueryError):
         if find_operator(p.reader_scope, (row.oprname,), *made, None).oid == row.oid:
@@ -40,7 +40,7 @@ def _operator_name(p: Printer, names: Sequence[str], left: int | None, right: in
 
 
 class _Applied(NamedTuple):
-    """A binary operator with its operands in the types that it takes."""
+    """A binary operator with its operands converted to its input types."""
 
     left: Term
     name: str
@@ -153,7 +153,7 @@ def _any_or_all(word: str, p: Printer, node: Node) -> Term:
 
 
 def _in_list(p: Printer, node: Node) -> Term:
-    """Several members of one type become an array, unless they use a column of their query."""
+    """An IN list. Members of one type become an array, unless they reference a column of their query."""
     names, left, items = strings(node["name"]), node["lexpr"], node["rexpr"]["List"]["items"]
     bound = p.value({"A_Expr": node})
     first = bound.args[0] if isinstance(bound, tree.BoolOp) else bound
@@ -180,7 +180,7 @@ def _distinct(p: Printer, node: Node, *, negated: bool) -> Term:
     for null, other in ((right, left), (left, right)):
         if null.get("A_Const", {}).get("isnull"):
             oid = p.value(other).type
-            if oid == oids.RECORD or is_row_type(oid):  # IS NULL would look at the fields
+            if oid == oids.RECORD or is_row_type(oid):  # IS NULL would test the fields
                 return _tested(p, p.term(other), f"IS {'NOT ' * negated}DISTINCT FROM NULL")
             return _tested(p, p.term(other), "IS NULL" if negated else "IS NOT NULL")
     a, b = _row_members(p, left), _row_members(p, right)
@@ -258,7 +258,7 @@ def _beside_query(p: Printer, names: Sequence[str], left: Node, bound: tree.Expr
 
 
 def _before_in(p: Printer, term: Term) -> str:
-    """PostgreSQL prints no parentheses here, even where the text then means something else."""
+    """Parenthesize the left operand where needed. PostgreSQL never does here, even if that changes the meaning."""
     loose = term.kind in (Kind.AND, Kind.OR, Kind.NOT) or (
         term.kind is Kind.OPERATOR and term.core in ("=", "<", ">", "<=", ">=", "<>")
     )

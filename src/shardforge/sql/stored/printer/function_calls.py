@@ -1,4 +1,4 @@
-"""Printing calls: functions, aggregates, window functions, and the functions that SQL gives a syntax of their own.
+"""Prints calls of functions, aggregates, window functions, and functions with special SQL syntax.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_func_expr, get_func_sql_syntax, get_agg_expr,
 get_rule_windowspec, generate_function_name).
@@ -29,9 +29,9 @@ from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.xml import xml_name
 
 _BETWEEN: Final = 0x10
-"""The bit of a frame's options that says that both ends are written."""
+"""The frame option bit that is set if both bounds are written."""
 STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VALUE", "")
-"""The ends of XMLROOT, by the number that the grammar gives each."""
+"""The STANDALONE clauses of XMLROOT, indexed by their number in the grammar."""
 _TAKES_DOMAINS: Final = (polymorphic.TYPES - {oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY}) | {oids.ANY}
 _TRIMS: Final = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 
@@ -39,7 +39,7 @@ _TRIMS: Final = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 def _function_name(
     p: Printer, row: pgdata.ProcRow, types: Sequence[int], labels: Sequence[str] = (), *, variadic: bool = False
 ) -> str:
-    """The function's name, with its schema unless the bare name finds it for arguments of these types."""
+    """The function's name, schema-qualified unless the bare name resolves to it for these argument types."""
     if is_constructor(row.oid, row.prorettype):
         return p.reader.type_name(row.prorettype)
     found = resolve(p.reader_scope, (row.proname,), tuple(types), tuple(labels), expand=not variadic)
@@ -74,7 +74,7 @@ def _call(p: Printer, node: Node) -> Term:
     name, arguments = _name_and_arguments(p, node, found)
     text = "*" if node.get("agg_star") else "DISTINCT " * bool(node.get("agg_distinct")) + arguments
     if "agg_order" in node:
-        # A key that is also an argument is that argument, with its cast.
+        # A sort key that is also an argument is printed like that argument, including its cast.
         given = {p.term(arg).text: p.shown(arg) for arg in node.get("args", []) if "NamedArgExpr" not in arg}
         text += " ORDER BY " + sort_keys(p, node["agg_order"], lambda key: given.get(p.term(key).text) or p.hidden(key))
     text = f"{name}({text}){filter_and_window(p, node)}"
@@ -122,7 +122,7 @@ def _cast_or_field(p: Printer, node: Node) -> Term:
 
 
 def filter_and_window(p: Printer, node: Node) -> str:
-    """The FILTER and OVER behind a call."""
+    """The FILTER and OVER clauses that follow a call."""
     text = f" FILTER (WHERE {p.hidden(node['agg_filter']).text})" if "agg_filter" in node else ""
     if (over := node.get("over")) is not None:
         text += f" OVER {quote_identifier(over['name']) if 'name' in over else window_text(p, over)}"
@@ -130,7 +130,7 @@ def filter_and_window(p: Printer, node: Node) -> str:
 
 
 def _sql_syntax(p: Printer, row: pgdata.ProcRow, args: Sequence[Node]) -> str | None:
-    """A call in the syntax that it was written in; None where that is printed as an ordinary call."""
+    """A call in its special SQL syntax, or None if it is printed as an ordinary call."""
     name, terms = row.proname, [p.hidden(arg) for arg in args]
     texts = [term.text for term in terms]
     words = [arg.get("A_Const", {}).get("sval", {}).get("sval", "") for arg in args]
@@ -177,7 +177,7 @@ def _grouping(p: Printer, node: Node) -> Term:
 
 
 def key_text(p: Printer, term: Term, type_oid: int) -> str:
-    """A key of ORDER BY, GROUP BY or a similar clause. It must not read as a position, or as CUBE or ROLLUP."""
+    """A key of ORDER BY, GROUP BY or a similar clause. It must not parse as a position, or as CUBE or ROLLUP."""
     if term.kind is Kind.CONSTANT and term.text == term.core:
         return f"{term.text}::{p.reader.type_name(type_oid)}"
     if term.kind in (Kind.CONSTANT, Kind.COLUMN, Kind.WHOLE_ROW):

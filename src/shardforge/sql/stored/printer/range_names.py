@@ -1,7 +1,8 @@
-"""The names under which FROM items and their columns are printed.
+"""Chooses the names under which FROM items and their columns are printed.
 
-An item's name differs from those of the other items of its query and of the queries around it, so that a qualified
-column means the same wherever it stands. The columns of an item differ from each other in the same way.
+An item's name is unique within its query and all enclosing queries, so a qualified column reference is unambiguous
+wherever it appears. Column names are made unique within an item in the same way.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (set_rtable_names, set_using_names, make_colname_unique).
 """
 
@@ -21,7 +22,7 @@ from shardforge.sql.stored.chosen_names import NAME_MAX
 
 SUBQUERY_ALIAS: Final = "subquery_without_alias_"
 USING_ALIAS: Final = "merged_by_using_"
-"""Release 0.5.0 has made up aliases that begin so. They are not printed."""
+"""The prefixes of aliases that release 0.5.0 generated. Those aliases are not printed."""
 
 
 @dataclass(slots=True, eq=False)
@@ -32,10 +33,10 @@ class Entry:
     node: Node
     item: RangeItem
     relation: Any
-    """The catalog's object, if it is one."""
+    """The catalog object that the item references, if any."""
     alias: str | None
     given: list[str]
-    """The name that the alias gives to each column, or an empty one."""
+    """The name that the alias gives to each column, or ""."""
     own: list[str]
     """The names that its columns have without an alias."""
     name: str = ""
@@ -43,10 +44,13 @@ class Entry:
     columns: list[str] = field(default_factory=list)
     sides: tuple[Entry, ...] = ()
     sources: list[tuple[int | None, int | None]] = field(default_factory=list)
-    """For each column of a join, its places in the left and right side. Those of USING come first, and have both."""
+    """For each column of a join, its positions in the left and right inputs.
+
+    USING columns come first, and have both.
+    """
     using: list[str] = field(default_factory=list)
     reserved: Sequence[str] = ()
-    """The names in the USING clauses of the joins above."""
+    """The names in the USING clauses of the enclosing joins."""
 
     @property
     def bound(self) -> list[RangeColumn]:
@@ -60,10 +64,10 @@ class Level:
 
     entries: list[Entry] = field(default_factory=list)
     rows: dict[str, str] = field(default_factory=dict)
-    """Rows that stand in no FROM, such as the target of a statement: their printed names by their written ones."""
+    """Maps written to printed names for rows that are not FROM items, such as a statement's target."""
     with_queries: Sequence[str] = ()
     merged: set[str] = field(default_factory=set)
-    """The names that no other column may have, because columns merged by USING are printed without a qualifier."""
+    """Names that no other column may use, because columns merged by USING are printed without a qualifier."""
 
 
 def _unique(name: str, *taken: Container[str]) -> str:
@@ -76,7 +80,7 @@ def _unique(name: str, *taken: Container[str]) -> str:
 
 
 class RangeNames:
-    """The names in force, query by query."""
+    """The names that are in scope at each query level."""
 
     def __init__(self, meanings: Meanings) -> None:
         self._meanings = meanings
@@ -93,7 +97,7 @@ class RangeNames:
     def query(
         self, items: Sequence[Node], rows: Iterable[tuple[str, str]] = (), ctes: Sequence[str] = ()
     ) -> Iterator[Level]:
-        """Give names to the items of a query. `rows`: (written name, wanted name) of its other rows."""
+        """Enter a query and name its FROM items. `rows` holds the (written name, preferred name) of its other rows."""
         level, before = Level(with_queries=ctes), set(self._taken)
         for written, wanted in rows:
             level.rows[written] = self._claim(wanted)
@@ -147,7 +151,7 @@ class RangeNames:
         return entry
 
     def _name_using(self, level: Level, entry: Entry, reserved: Sequence[str], *, unique_using: bool) -> None:
-        """Choose the names in USING from the top down: both sides must have their columns under them."""
+        """Choose the USING names from the top down, because both inputs must use the same name for such a column."""
         entry.reserved = reserved
         for place, sources in enumerate(entry.sources):
             name, is_merged = entry.columns[place], None not in sources
@@ -174,7 +178,7 @@ class RangeNames:
             return
         taken = set(entry.columns)
         known = [bool(column.name) for column in entry.bound]
-        for place in sorted(range(len(known)), key=lambda place: not known[place]):  # later columns give way
+        for place in sorted(range(len(known)), key=lambda place: not known[place]):  # rename newer columns on a clash
             if not entry.columns[place]:
                 wanted = entry.given[place] or entry.own[place]
                 entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
@@ -192,7 +196,7 @@ class RangeNames:
         return next((level.rows[written] for level in reversed(self.levels) if written in level.rows), written)
 
     def column(self, referent: Referent) -> tuple[str, str]:
-        """The printed names of a column's item and of the column. The first is empty for a merged column."""
+        """The printed (item name, column name) of a column. The item name is empty for a merged column."""
         assert referent.column is not None, "it is no whole row"
         column: RangeColumn | None = referent.column
         while column is not None and id(column) not in self._places:
@@ -203,7 +207,7 @@ class RangeNames:
         return entry.name, entry.columns[place]
 
     def is_with_query(self, name: str) -> bool:
-        """Whether a WITH query hides the relation of that name."""
+        """Whether a WITH query shadows the relation of that name."""
         return any(name in level.with_queries for level in self.levels)
 
 

@@ -1,4 +1,4 @@
-"""Printing constants, columns, casts, and the constructs that are written with keywords: CASE, ARRAY, ROW and others.
+"""Prints constants, columns, casts, and keyword constructs such as CASE, ARRAY and ROW.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr, get_variable).
 """
@@ -71,7 +71,7 @@ def _cast_to(p: Printer, arg: Node, target: int, typmod: int, domain: int) -> Te
         return p.collated(below, arg) if collatable(target) else below
     if source.type == oids.UNKNOWN and "A_Const" in arg:
         term = p.literal(arg["A_Const"], coerce_type(p.writer_scope, source, target, typmod, IMPLICIT))
-        if domain % 2:  # the array over a domain reads its literal itself
+        if domain % 2:  # an array of a domain parses the literal directly
             return Term(f"{term.core}::{p.reader.type_name(domain)}", Kind.CLOSED, domain=domain)
         return p.cast(term, target, target, typmod, domain) if domain or typmod >= 0 else term
     term = p.term(arg)
@@ -123,7 +123,7 @@ def _parameter(p: Printer, node: Node) -> Term:
 
 def _variable(p: Printer, value: tree.Expression) -> Term:
     """A parameter of the routine, or a field of one."""
-    if isinstance(value, tree.Collated):  # by its domain
+    if isinstance(value, tree.Collated):  # the collation comes from its domain
         return _variable(p, value.arg)
     if isinstance(value, tree.FieldSelect):
         fields = fields_of(p.writer_scope.shared, value.arg) or ()
@@ -170,7 +170,7 @@ def _selected(p: Printer, arg: Node, steps: Sequence[Node]) -> tuple[Term, tree.
 
 
 def _typed_bounds(p: Printer, indices: Node) -> Node:
-    """Subscripts without their columns: only the type of the result is asked for."""
+    """Subscripts with NULL for their bounds, because only the result type is needed."""
     null = {"A_Const": {"isnull": True}}
     return {key: null if key in ("lidx", "uidx") else value for key, value in indices.items()}
 
@@ -185,11 +185,11 @@ def subscripts(p: Printer, steps: Sequence[Node]) -> str:
     return text
 
 
-# ---- lists in which a star stands for several values ---------------------------------------------
+# ---- lists in which a star expands to several values ---------------------------------------------
 
 
 class Member(NamedTuple):
-    """A value of such a list: one that is written, or else a `term` that a star stands for."""
+    """A value in such a list: either a written `node`, or a `term` from the expansion of a star."""
 
     value: tree.Expression
     node: Node | None = None
@@ -219,7 +219,7 @@ def members(p: Printer, items: Sequence[Node]) -> Iterator[Member]:
 
 
 def member_term(p: Printer, member: Member, made: tree.Expression | None = None, *, shown: bool = True) -> Term:
-    """A member, converted to `made` or else as its place has it. A whole row gets a cast: it is not to be expanded."""
+    """Print a member, converted to `made` or else as its context requires. A cast keeps a whole row from expanding."""
     if member.node is None:
         assert member.term is not None, "a star stands for it"
         return member.term
@@ -250,7 +250,7 @@ def _array(p: Printer, node: Node) -> Term:
 
 
 def _array_as(p: Printer, node: Node, array_type: int) -> Term:
-    """The binder gives an inner ARRAY[...] no expression of its own, so its type comes from the outer one."""
+    """Print an ARRAY with a given type. The binder records none for an inner ARRAY[...], so it uses the outer one's."""
     texts = [
         _array_as(p, item["A_ArrayExpr"], array_type).text if "A_ArrayExpr" in item else p.shown(item).text
         for item in node.get("elements", [])
@@ -269,7 +269,7 @@ def _typed_array(p: Printer, node: Node, array_type: int, typmod: int) -> Term:
 
 
 def _alternatives(p: Printer, nodes: Sequence[Node]) -> list[str]:
-    """Values of which one is the result. They stay in their domain only if all are of the same."""
+    """Print the alternative results of a conditional. They keep their domain only if all have the same one."""
     terms = [p.shown(node) for node in nodes]
     if len({term.domain for term in terms}) > 1:
         types = [p.placed(node).type for node in nodes]
@@ -281,7 +281,7 @@ def _alternatives(p: Printer, nodes: Sequence[Node]) -> list[str]:
 def _coalesce(p: Printer, node: Node) -> Term:
     if len(node["args"]) == 1 and p.writer_scope.shared.definition.is_expression:
         only = p.term(node["args"][0])
-        if only.kind is Kind.WHOLE_ROW:  # it only keeps a ROW from expanding it
+        if only.kind is Kind.WHOLE_ROW:  # the COALESCE only keeps a ROW from expanding it
             return only
     return Term(f"COALESCE({', '.join(_alternatives(p, node['args']))})", Kind.CLOSED)
 

@@ -1,4 +1,4 @@
-"""Printing queries: WITH, SELECT, VALUES, set operations, and the items of FROM.
+"""Prints queries: WITH, SELECT, VALUES, set operations, and FROM items.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_select_query_def, get_setop_query, get_from_clause_item).
 """
@@ -47,9 +47,12 @@ class Output(NamedTuple):
 def query_text(
     p: Printer, wrapped: Node, *, named: bool = True, names: Sequence[str] = (), rows: Sequence[str] = ()
 ) -> str:
-    """A statement. `named`: the names of its columns matter. `names`: what its columns are called instead of their own
-    names. `rows`: names that its FROM items may not have."""
-    from shardforge.sql.stored.printer.changes import change_text  # WITH queries and these statements hold each other
+    """Print a statement.
+
+    `named` is true if its column names matter. `names` overrides those names. `rows` lists names that its FROM items
+    must not use.
+    """
+    from shardforge.sql.stored.printer.changes import change_text  # circular: each kind can contain the other
 
     ((kind, node),) = wrapped.items()
     if kind != "SelectStmt":
@@ -71,7 +74,7 @@ def query_text(
 def statement(
     p: Printer, node: Node, items: Sequence[Node], rows: Sequence[tuple[str, str]]
 ) -> Iterator[tuple[Level, str]]:
-    """Print within a statement: with the names of its FROM items and other rows. Gives them, and its WITH clause."""
+    """Enter a statement's scope, naming its FROM items and other rows. Yields those names and its WITH clause."""
     ctes = [item["CommonTableExpr"] for item in node.get("withClause", {}).get("ctes", [])]
     with p.qualifying(True), p.ranges.query(items, rows, [cte["ctename"] for cte in ctes]) as level:
         text = ""
@@ -89,7 +92,7 @@ def lead(p: Printer) -> str:
 
 
 def names_text(names: Sequence[str]) -> str:
-    """Names between commas."""
+    """A comma-separated list of quoted names."""
     return ", ".join(map(quote_identifier, names))
 
 
@@ -128,7 +131,7 @@ def outputs_of(p: Printer, items: Sequence[Node]) -> list[Output]:
 
 
 def outputs_text(p: Printer, start: str, outputs: Sequence[Output], *, named: bool, names: Sequence[str] = ()) -> str:
-    """A select list behind the text `start`."""
+    """Append a select list to the text `start`."""
     text, was_long = start, False
     for place, (term, own, _) in enumerate(outputs):
         name = names[place] if place < len(names) else own
@@ -145,7 +148,7 @@ def values_text(p: Printer, lists: Sequence[Node]) -> str:
 
 
 def _renamed_values(node: Node) -> Node | None:
-    """The VALUES of a view that has names for its columns. Release 0.5.0 has stored it as a subquery."""
+    """Unwrap the VALUES of a view with named columns, which release 0.5.0 stored as a subquery. Otherwise None."""
     inner = node.get("fromClause", [{}])[0].get("RangeSubselect", {})
     alias, values = inner.get("alias", {}), inner.get("subquery", {}).get("SelectStmt", {})
     if alias.get("aliasname") != VALUES_NAME or "valuesLists" not in values or len(node["fromClause"]) > 1:
@@ -197,7 +200,7 @@ def _simple_select(p: Printer, node: Node, outputs: list[Output], *, named: bool
 
 
 def _place(node: Node, names: Sequence[str]) -> int:
-    """The output column that a key names by its position or name."""
+    """The index of the output column that a key references by position or name."""
     if "A_Const" in node:
         position: int = node["A_Const"]["ival"]["ival"]
         return position - 1
@@ -205,13 +208,13 @@ def _place(node: Node, names: Sequence[str]) -> int:
 
 
 def _key(p: Printer, node: Node, outputs: Sequence[Output]) -> str:
-    """A key of ORDER BY, GROUP BY or DISTINCT ON, as its expression even where it names an output column."""
+    """A key of ORDER BY, GROUP BY or DISTINCT ON. A reference to an output column is printed as its expression."""
     if id(next(iter(node.values()))) in p.meanings.values:
         return key_text(p, p.hidden(node), p.placed(node).type)
     place = _place(node, [output.name for output in outputs])
     term, _, type_oid = outputs[place]
     if any(other.term != term and quote_identifier(other.name) == term.text for other in outputs):
-        return str(place + 1)  # a column without a qualifier would be read as that other output
+        return str(place + 1)  # the unqualified column would resolve to that other output
     text = term.text.partition("::")[0] if term.kind is Kind.WHOLE_ROW else term.text
     return key_text(p, term._replace(text=text), type_oid)
 
@@ -236,7 +239,7 @@ def _group_keys(p: Printer, items: Sequence[Node], outputs: Sequence[Output]) ->
 
 
 def _grouping_set(p: Printer, item: Node, outputs: Sequence[Output], *, bare: bool) -> str:
-    """A grouping set, or a member of one. `bare`: a single key needs no parentheses."""
+    """A grouping set, or a member of one. With `bare`, a single key needs no parentheses."""
     if "GroupingSet" not in item:
         keys = list(dict.fromkeys(_key(p, key, outputs) for key in _flattened([item])))
         return keys[0] if bare and len(keys) == 1 else f"({', '.join(keys)})"
@@ -254,7 +257,7 @@ def _set_members(item: Node) -> Iterator[Node]:
 
 
 def _last_clauses(p: Printer, node: Node, level: Level, outputs: Sequence[Output] | None) -> str:
-    """ORDER BY, OFFSET, LIMIT and the locks. A set operation has no `outputs`, and VALUES has none that are written."""
+    """ORDER BY, OFFSET, LIMIT and locking clauses. `outputs` is None for a set operation, and empty for VALUES."""
     text = ""
     if "sortClause" in node:
         keys: dict[str, str] = {}
@@ -335,7 +338,7 @@ def _branch(p: Printer, node: Node, *, named: bool, names: Sequence[str]) -> str
 
 
 def from_text(p: Printer, keyword: str, items: Sequence[Node]) -> str:
-    """A list of FROM items behind its keyword; nothing for an empty one."""
+    """A list of FROM items after its keyword, or "" for an empty list."""
     text = ""
     for item in items:
         printed = _item(p, item)
@@ -344,7 +347,7 @@ def from_text(p: Printer, keyword: str, items: Sequence[Node]) -> str:
 
 
 def relation_text(p: Printer, node: Node) -> str:
-    """The relation of the catalog that a RangeVar names."""
+    """The name of the catalog relation that a RangeVar references."""
     relation = p.meanings.relations[id(node)]
     name = p.reader.relation_name(relation, qualified=p.ranges.is_with_query(relation.name))
     return name if node.get("inh") else f"ONLY {name}"
@@ -430,7 +433,7 @@ def _functions(p: Printer, entry: Entry) -> str:
 
 
 def _unnested(p: Printer, function: Node) -> list[str] | None:
-    """The arrays of a call of unnest; None for another function."""
+    """The array arguments of a call of unnest, or None for any other function."""
     call = function.get("FuncCall", {})
     if strings(call.get("funcname", []))[-1:] != ["unnest"]:
         return None
@@ -461,7 +464,7 @@ def _typed_columns(p: Printer, definitions: Sequence[Node], names: Sequence[str]
 
 
 def _is_lateral(p: Printer, entry: Entry) -> bool:
-    """Whether functions in FROM are LATERAL, by that word or because they use a column of an item beside them."""
+    """Whether a function in FROM is LATERAL, explicitly or because it uses a column of a sibling item."""
     siblings = {id(other.item) for other in p.ranges.levels[-1].entries}
     pending: list[object] = [entry.node]
     while pending:

@@ -1,4 +1,4 @@
-"""Printing SQL/JSON. `json_syntax` writes the bound clauses, and the operands are printed from the parse tree."""
+"""Prints SQL/JSON constructs. `json_syntax` prints the bound clauses, and the operands come from the parse tree."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _bound[T](p: Printer, node: Node, kind: type[T]) -> T:
 
 
 class _Operands:
-    """The texts of a construct's operands, and the `syntax` that puts them in their places."""
+    """The printed operands of a construct, and the `syntax` that assembles them."""
 
     def __init__(self, p: Printer) -> None:
         texts: dict[int, str] = {}
@@ -38,7 +38,7 @@ class _Operands:
         self._texts[id(bound.arg if isinstance(bound, sqljson.JsonInput) else bound)] = self._p.hidden(node).text
 
     def add_converted(self, bound: tree.Expression, node: Node, domain: int = 0) -> None:
-        """Note an operand whose conversion is written out."""
+        """Add an operand whose cast is written out."""
         p = self._p
         term, source = p.hidden(node), p.placed(node) if "sval" in node.get("A_Const", {}) else p.value(node)
         if source.type != bound.type or (term.domain != domain if domain else bound.typmod not in (-1, source.typmod)):

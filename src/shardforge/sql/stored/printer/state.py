@@ -1,6 +1,7 @@
-"""The printer's state, and the steps that all constructs share: dispatch, casts, parentheses and new lines.
+"""Defines the printer's state, and the steps that all constructs share: dispatch, casts, parentheses and line breaks.
 
-Each module of the package registers the expression nodes that it prints; `Printer.term` is how they call one another.
+Each module of the package registers the expression nodes that it prints. They call one another through `Printer.term`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_coercion_expr, get_const_expr, appendContextKeyword).
 """
 
@@ -33,7 +34,7 @@ STEP: Final = 8
 """The indentation of a query's contents."""
 HALF_STEP: Final = 4
 BREAK: Final = "\0"
-"""Marks a new line, before which spaces are dropped. No SQL text holds this character."""
+"""Marks a line break, before which trailing spaces are removed. SQL text never contains this character."""
 _INDENT_MAX: Final = 40
 _ANY_ROW: Final = (oids.RECORD, oids.RECORD_ARRAY)
 
@@ -42,18 +43,18 @@ class Style(NamedTuple):
     """The layout options of a printed definition."""
 
     pretty: bool = False
-    """Whether parentheses that precedence makes needless are left out."""
+    """Whether to omit parentheses that precedence makes redundant."""
     lines: bool = True
-    """Whether clauses begin lines."""
+    """Whether each clause starts a new line."""
     width: int = 0
-    """The column after which a select list or FROM list goes on in the next line; negative: never."""
+    """The column at which select lists and FROM lists wrap. Negative means never."""
     exact: bool = False
-    """Whether the text is bound again. The session's formats could lose digits, or make a time zone ambiguous."""
+    """Whether the text will be bound again. Session formats could then lose digits or make a time zone ambiguous."""
 
 
 @dataclass(frozen=True, slots=True)
 class _ExactFormats(StoredTextSettings):
-    """The formats of the style `exact`. Labels and reg* constants still have the session's names."""
+    """The output formats of the `exact` style. Enum labels and reg* constants still use the session's names."""
 
     catalog: Any = None
 
@@ -73,18 +74,18 @@ def prints(name: str) -> Callable[[Handler], Handler]:
 
 
 def quoted(text: str) -> str:
-    """A string literal, to be read with standard_conforming_strings."""
+    """A string literal that assumes standard_conforming_strings."""
     return "'" + text.replace("'", "''") + "'"
 
 
 def finished(text: str) -> str:
-    """Printed text with its line breaks."""
+    """Convert the BREAK markers in printed text to newlines."""
     *lines, last = text.split(BREAK)
     return "".join(line.rstrip(" ") + "\n" for line in lines) + last
 
 
 class Printer:
-    """Prints the nodes of one definition, which has been bound in `env`. `stored`: it was bound as stored text."""
+    """Prints the nodes of one definition that was bound in `env`. `stored` means it was bound as stored text."""
 
     def __init__(
         self, reader: Reader, env: BindEnvironment, style: Style, definition: Definition = BY_PATH, *, stored: bool
@@ -103,7 +104,7 @@ class Printer:
         """Resolves names as they will be resolved when the printed text is read."""
         self.indent = 0
         self.qualifies = True
-        """Whether columns are printed with the names of their FROM items."""
+        """Whether columns are qualified with the names of their FROM items."""
         self.in_domain = False
         """Whether the only column is the VALUE of a domain's check."""
         self.routine = ""
@@ -118,7 +119,7 @@ class Printer:
         return bind(self.writer_scope, node) if known is None else known  # the binder skips some constants
 
     def term(self, node: Node) -> Term:
-        """An expression in its own type."""
+        """Print an expression in its own type."""
         yield_point()
         ((name, inner),) = node.items()
         if id(inner) in self.meanings.replacements:
@@ -129,20 +130,20 @@ class Printer:
         return handler(self, inner)
 
     def placed(self, node: Node) -> tree.Expression:
-        """The bound form of a node in the type that its place gave it."""
+        """The bound form of a node, after coercion to the type that its context requires."""
         value = self.value(node)
         return self.meanings.conversions.get(id(value), (value, value))[1]
 
     def shown(self, node: Node) -> Term:
-        """An expression in the type that its place gave it, with the implicit cast written out."""
+        """Print an expression coerced to its context's type, with the implicit cast written out."""
         return self.converted(node, self.placed(node), keeps_domain=True)
 
     def hidden(self, node: Node) -> Term:
-        """An expression without the implicit cast of its place. Only a literal shows the type that it was read as."""
+        """Print an expression without its context's implicit cast. An untyped literal still shows its resolved type."""
         return self.shown(node) if self.value(node).type == oids.UNKNOWN else self.term(node)
 
     def converted(self, node: Node, made: tree.Expression, *, keeps_domain: bool = False) -> Term:
-        """An expression as the binder has converted it, with the cast written out."""
+        """Print an expression as the binder converted it, with the cast written out."""
         source = self.value(node).type
         if "CollateClause" in node:  # a cast goes below COLLATE
             inner = node["CollateClause"]["arg"]
@@ -159,13 +160,13 @@ class Printer:
         return self.cast(term, source, made.type) if implicit else term
 
     def field_names(self, row: tree.Expression) -> dict[str, str]:
-        """Today's name of each field that the definition knows, by the name that it knows."""
+        """Map the field names that the definition uses to the fields' current names."""
         shared = self.writer_scope.shared
         pairs = zip(known_fields(shared, row) or (), fields_of(shared, row) or (), strict=True)
         return {known[0]: now[0] for known, now in pairs if known[0]}
 
     def listed(self, nodes: Iterable[Node]) -> str:
-        """Expressions with their implicit casts, between commas."""
+        """A comma-separated list of expressions, with their implicit casts."""
         return ", ".join(self.shown(node).text for node in nodes)
 
     def cast(self, term: Term, source: int, target: int, typmod: int = -1, domain: int = 0) -> Term:
@@ -180,14 +181,14 @@ class Printer:
         return Term(f"{text}::{name}", kind, domain=domain)
 
     def collated(self, term: Term, node: Node) -> Term:
-        """`term COLLATE name`, by a CollateClause."""
+        """`term COLLATE name`, from a CollateClause."""
         bound = self.value(node)
         assert isinstance(bound, tree.Collated), "collations are applied when the whole statement is bound"
         name = collation_name(self.reader.catalog, bound.collation, self.reader.search_path)
         return Term(self.enclosed(f"{self.operand(term, Kind.OPEN)} COLLATE {name}"), Kind.OPEN)
 
     def literal(self, constant: Node, made: tree.Expression) -> Term:
-        """An A_Const as a constant of the type that it was read as."""
+        """Print an A_Const as a constant of the type that it resolved to."""
         oid = made.type
         if constant.get("isnull"):
             return Term(f"NULL::{self.reader.type_name(oid)}", Kind.CONSTANT, "NULL")
@@ -209,32 +210,32 @@ class Printer:
     # ---- parentheses -----------------------------------------------------------------------------
 
     def enclosed(self, text: str) -> str:
-        """A construct with operators. The plain style puts parentheses around each."""
+        """Finish an operator construct. The plain style puts parentheses around every one."""
         return text if self.style.pretty else f"({text})"
 
     def operand(self, term: Term, outer: Kind, operator: str = "", *, first: bool = False) -> str:
-        """A part of such a construct. The pretty style puts parentheses where precedence asks for them."""
+        """Print an operand. The pretty style adds parentheses where precedence requires them."""
         needed = self.style.pretty and not term.binds_inside(outer, operator, first=first)
         return f"({term.text})" if needed else term.text
 
     # ---- lines -----------------------------------------------------------------------------------
 
     def line(self, text: str = "", *, outward: int = 0, inward: int = 0) -> str:
-        """Text at the beginning of a line, moved from the current indentation."""
+        """Start a new line with `text`, offset from the current indentation."""
         if not self.style.lines:
             return text
         level = max(self.indent - outward, 0)
-        if level >= _INDENT_MAX:  # deep nesting begins at the margin again, so that the text stays short
+        if level >= _INDENT_MAX:  # deep nesting wraps back to the margin, to limit the text's size
             level = (_INDENT_MAX + (level - _INDENT_MAX) // HALF_STEP) % _INDENT_MAX
         return BREAK + " " * (level + inward) + text
 
     def clause(self, keyword: str, inward: int = 0) -> str:
-        """The keyword of a clause, below the beginning of its statement."""
+        """Start a clause on a new line, aligned with the start of its statement."""
         return self.line(keyword, outward=STEP, inward=inward)
 
     @contextmanager
     def indented(self, amount: int) -> Iterator[None]:
-        """Indent further meanwhile."""
+        """Increase the indentation within the block."""
         self.indent += amount
         try:
             yield
@@ -243,7 +244,7 @@ class Printer:
 
     @contextmanager
     def qualifying(self, qualifies: bool) -> Iterator[None]:
-        """Print columns with or without the names of their FROM items meanwhile."""
+        """Turn the qualification of columns on or off within the block."""
         before, self.qualifies = self.qualifies, qualifies
         try:
             yield
@@ -251,7 +252,7 @@ class Printer:
             self.qualifies = before
 
     def appended(self, text: str, item: str, *, breaks: bool = False) -> str:
-        """The separator between `text` and the next item of its list. `breaks`: the item always begins a line."""
+        """The separator between `text` and the next list item. With `breaks`, the item always starts a new line."""
         if self.style.width < 0 or item.startswith(BREAK):
             return ", "
         used = len(text) - text.rfind(BREAK) - 1 + len(", ")

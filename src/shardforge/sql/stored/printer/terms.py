@@ -1,4 +1,4 @@
-"""Printed expressions, and where they need parentheses.
+"""Defines a printed expression (`Term`), and the rules for when it needs parentheses.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (isSimpleNode).
 """
@@ -16,19 +16,19 @@ class Kind(enum.Enum):
     WHOLE_ROW = enum.auto()
     CONSTANT = enum.auto()
     CALL = enum.auto()
-    """A call of a function, or a cast by one."""
+    """A function call, or a cast implemented by a function."""
     FIELD = enum.auto()
     SUBSCRIPT = enum.auto()
     CLOSED = enum.auto()
     """Anything else that needs no parentheses, such as CASE and ARRAY[...]."""
     OPERATOR = enum.auto()
     TEST = enum.auto()
-    """IS ..., and a subquery."""
+    """An IS test, or a subquery."""
     AND = enum.auto()
     OR = enum.auto()
     NOT = enum.auto()
     OPEN = enum.auto()
-    """Anything else, which needs them inside every other construct."""
+    """Anything else. It needs parentheses inside every other construct."""
 
 
 _CLOSED: Final = frozenset(
@@ -43,9 +43,9 @@ class Term(NamedTuple):
     text: str
     kind: Kind
     core: str = ""
-    """The name of a column or of a binary operator; a constant without its type."""
+    """The name of a column or binary operator, or a constant without its cast."""
     domain: int = 0
-    """The domain that its values belong to. The binder knows only the type below."""
+    """The domain of its values. The binder tracks only the base type."""
 
     @property
     def is_closed(self) -> bool:
@@ -53,7 +53,7 @@ class Term(NamedTuple):
         return self.kind in _CLOSED
 
     def binds_inside(self, outer: Kind, operator: str = "", *, first: bool = False) -> bool:
-        """Whether the term needs no parentheses as an operand of `outer`; `first`: as a binary operator's left one."""
+        """Whether the term needs no parentheses as an operand of `outer`. `first` means it is the left operand."""
         if self.is_closed:
             return True
         if outer is Kind.OPERATOR and self.kind is Kind.OPERATOR:
