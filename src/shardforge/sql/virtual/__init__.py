@@ -1,8 +1,9 @@
-"""The tables of pg_catalog and information_schema, computed when they are read.
+"""The tables of pg_catalog and information_schema, whose rows are computed when they are read.
 
-A function marked `@rows_of` builds a table's rows from the catalog snapshot and the node's state.
-Rows that follow from the catalog alone are marked `@kept_rows_of`, and outlive DDL that does not touch them.
-To add a table, list its columns in `data/relations.tsv`, write that function in a module here, and name the module in
+A function decorated with `@rows_of` builds a table's rows from the catalog snapshot and the node's state. Rows that
+depend only on the catalog use `@kept_rows_of`. They are cached, and survive DDL that does not affect them.
+
+To add a table, list its columns in `data/relations.tsv`, write such a function in a module here, and add the module to
 `_MODULES`.
 """
 
@@ -14,7 +15,7 @@ from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.pgdata.releases import VERSIONS
 from shardforge.sql.virtual.base import all_tables
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # the alarm may interrupt it: it uses only its statement and a catalog snapshot
 
 _MODULES = (
     "activity",

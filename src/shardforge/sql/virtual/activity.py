@@ -26,7 +26,7 @@ _MODES = {
     8: "AccessExclusiveLock",
 }
 _ROW_MODES = ("AccessShareLock", "RowShareLock", "ExclusiveLock", "AccessExclusiveLock", "AccessExclusiveLock")
-"""The table-lock modes by which PostgreSQL's tupleLockExtraInfo calls the strengths, weakest first."""
+"""The table lock mode that PostgreSQL's tupleLockExtraInfo reports for each row lock strength, weakest first."""
 
 
 @rows_of("pg_stat_activity")
@@ -84,7 +84,7 @@ def pg_stat_gssapi(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_locks")
 def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
-    """Every lock, with a name for its holder's transaction, by which the locks of one can be joined."""
+    """Every lock. Each has its holder's virtual transaction id, on which a transaction's locks can be joined."""
     writers = {pid for pid, _, mode, granted in ctx.table_locks() if granted and mode > TableLockMode.ACCESS_SHARE}
     sessions = list(ctx.activity())
     names = {a.pid: f"{a.pid}/{(a.xact_start or 0) % 2**32}" for a in sessions}
@@ -94,7 +94,7 @@ def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _own_id(pid: int, number: int) -> Record:
-    """The lock that PostgreSQL gives a transaction on its own id, once it does more than read."""
+    """The lock that PostgreSQL gives a transaction on its own id once it does more than read."""
     return {
         "locktype": "transactionid",
         "transactionid": xid_of(number),
@@ -106,7 +106,7 @@ def _own_id(pid: int, number: int) -> Record:
 
 
 def _locks(ctx: VirtualContext) -> Iterator[Record]:
-    """Locks on tables, on numbers, and on rows: of these PostgreSQL lists only those that are waited for."""
+    """Table, row and advisory locks. Unlike here, PostgreSQL lists a row lock only while it is waited for."""
     for pid, table, mode, granted in ctx.table_locks():
         yield {
             "locktype": "relation",
@@ -168,7 +168,7 @@ def pg_file_settings(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_hba_file_rules")
 def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
-    """The rules for logins at this node."""
+    """The authentication rules of this node."""
     for number, rule in enumerate(_login_rules(ctx), start=1):
         yield {
             "rule_number": number,
@@ -184,7 +184,7 @@ def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _login_rules(ctx: VirtualContext) -> tuple[Rule, ...]:
-    """The automatic rules differ by role, so those for roles with a password come first, and name them."""
+    """The authentication rules. Automatic rules differ by role, so those for roles with a password are listed first."""
     security, protected = ctx.live.now.security, [role for role in ctx.snapshot.roles() if role.verifier is not None]
     general = security.rules_for(protected=any(role.id == SUPERUSER for role in protected))
     strict, names = security.rules_for(protected=True), tuple(sorted(role.name for role in protected))

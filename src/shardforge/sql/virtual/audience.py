@@ -1,6 +1,8 @@
-"""Who sees a row of information_schema.
+"""Determines which roles can see a row of information_schema.
 
-Kept rows are shared by all sessions. So each row names its audience, and a scan leaves out those of others.
+Cached rows are shared by all sessions. Each row therefore carries an *audience*, the roles that may see it, and a scan
+filters on that.
+
 Source: PostgreSQL 15, chapter 37 of the manual.
 """
 
@@ -17,24 +19,24 @@ from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.roles import READ_ALL_DATA
 
 AUDIENCE: Final = "(audience)"
-"""The key of a record's audience. Everybody sees a record that has none."""
+"""The key of a record's audience. A record without one is visible to all roles."""
 ANY_RIGHT: Final = OWNER_RIGHTS["r"]
 BEYOND_SELECT: Final = ANY_RIGHT.replace("r", "")
 
 
 class Audience(NamedTuple):
-    """Those who have the rights of one of the `roles`, or one of the `rights` on an object."""
+    """The roles that have the privileges of one of `roles`, or that have one of `rights` on the object `found`."""
 
     roles: tuple[int, ...]
     found: Securable | None = None
     rights: str = ""
     column: int = 0
-    """The column whose own rights count too; 0: those of any column do."""
+    """The column whose column-level privileges also count. If 0, those of any column count."""
     temporary_schema: str = ""
-    """Only the session that has this schema sees the row."""
+    """If set, only the session that owns this temporary schema sees the row."""
 
     def includes(self, access: Access) -> bool:
-        """Whether a role is among them."""
+        """Whether a role belongs to the audience."""
         found = self.found
         if not access.roles.isdisjoint(self.roles) or (found is not None and access.has(found, self.rights)):
             return True
@@ -45,19 +47,19 @@ class Audience(NamedTuple):
 
 
 def owners(found: Securable) -> Audience:
-    """Those who have the rights of an object's owner."""
+    """The audience of roles that have the privileges of an object's owner."""
     return Audience((found.owner,))
 
 
 def holders(found: Securable, rights: str) -> Audience:
-    """The owners of an object, and those with one of these rights on it."""
+    """The audience of an object's owners and of the roles with one of these privileges on it."""
     return Audience((found.owner,), found, rights)
 
 
 def users(
     ctx: VirtualContext, relation: Table | View | Sequence | VirtualTable, rights: str, column: int = 0
 ) -> Audience | None:
-    """`holders` of a relation or a column. A temporary one is hidden from other sessions."""
+    """The `holders` of a relation or a column. A temporary relation is hidden from other sessions."""
     if isinstance(relation, VirtualTable):
         return Audience((SUPERUSER, READ_ALL_DATA)) if relation.name in FOR_SUPERUSERS else None
     schema = ctx.snapshot.qualified_name(relation)[0] if relation.temporary_session else ""
@@ -65,13 +67,13 @@ def users(
 
 
 def acts_as(ctx: VirtualContext, role: int) -> bool:
-    """Whether the current user has the rights of a role. Only owners are shown the texts of definitions."""
+    """Whether the current user has the privileges of a role. Only owners see the text of definitions."""
     access = ctx.access
     return access is None or role in access.roles
 
 
 def seen_by(ctx: VirtualContext, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-    """The rows that a session sees, without the audience that each ends with."""
+    """Filter rows to those that the session may see, and strip the trailing audience column."""
     access, path = ctx.access, ("", *ctx.search_path)
     for row in rows:
         audience: Audience | None = row[-1]

@@ -1,11 +1,12 @@
-"""The registry of catalog tables: their columns come from a data file, and their rows from functions.
+"""The registry of system catalog tables. Their columns come from a data file, and their rows from functions.
 
-`data/relations.tsv` holds PostgreSQL's own catalog relations with oid, kind and columns. A module of this package
-gives one its rows with `@rows_of("pg_class")`: a function of the context that yields one dictionary per row; a
-column that is not in it is NULL. A relation in `EMPTY` truly has no rows here; one that is in neither does not exist.
+`data/relations.tsv` lists PostgreSQL's catalog relations with their oid, kind and columns. A module of this package
+supplies a relation's rows with `@rows_of("pg_class")`, on a function that takes the context and yields one dictionary
+per row. A column missing from the dictionary is NULL. A relation in `EMPTY` has no rows by design. One that is neither
+registered nor in `EMPTY` does not exist.
 
-A column or a relation that only some versions of PostgreSQL have ends with their span, such as `16-`. The dictionaries
-have the columns of all versions, and each version takes its own.
+In the data file, a column or relation that exists only in some PostgreSQL versions ends with a version range, such as
+`16-`. The dictionaries contain the columns of all versions, and each version selects its own.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from shardforge.sql.virtual.audience import AUDIENCE, seen_by
 from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it changes nothing while rows are made
+CALLS_MAY_YIELD = True  # the alarm may interrupt its callees: it changes nothing while rows are generated
 
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
@@ -35,7 +36,7 @@ INFORMATION: Final = "information_schema"
 _DOMAINS: Final = {domain.id: domain for domain in INFORMATION_DOMAINS}
 _SCHEMA_COLUMNS: Final = ("schemaname", "table_schema", "object_schema", "constraint_schema", "udt_schema")
 _DISTINCT: Final = ("check_constraints", "check_constraint_routine_usage")
-"""These views do not name a constraint's table, and list equal constraints of several tables once."""
+"""These views omit a constraint's table, so identical constraints of several tables are listed once."""
 
 _MAKERS: Final[dict[tuple[str, str], Make]] = {}
 _SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, Divided | None]]]] = {}
@@ -85,7 +86,7 @@ EMPTY: Final = frozenset(
 
 
 def rows_of(name: str, schema: str = "pg_catalog") -> Callable[[Make], Make]:
-    """Register the function as the rows of a catalog table."""
+    """Register the decorated function as the row generator of a catalog table."""
 
     def register(make: Make) -> Make:
         assert (schema, name) not in _MAKERS, "a catalog table has one generator"
@@ -96,10 +97,10 @@ def rows_of(name: str, schema: str = "pg_catalog") -> Callable[[Make], Make]:
 
 
 def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = False) -> Callable[[Make], Make]:
-    """Register the function as the next section of a table whose rows are kept.
+    """Register the decorated function as the next section of a table whose rows are cached.
 
-    It reads only `ctx.snapshot`, and gives a text that depends on the session as `Printed`. With `by_relation` it is
-    called for each relation, with a snapshot that lists no other.
+    The function may read only `ctx.snapshot`, and must wrap session-dependent text in `Printed`. With `by_relation`, it
+    is called once per relation, with a snapshot that lists only that relation.
     """
 
     def register(make: Make) -> Make:
@@ -110,7 +111,7 @@ def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = F
 
 
 def kept_rows_of_each(name: str, divided: Divided, schema: str = "pg_catalog") -> Callable[[MakeOfOne], MakeOfOne]:
-    """As `kept_rows_of`, for a function that makes the rows of one type, routine, named object or schema."""
+    """As `kept_rows_of`, for a function that generates the rows of one type, routine, named object or schema."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
         _SECTIONS.setdefault((schema, name), []).append((partial(_of_each, make, divided), divided))
@@ -124,19 +125,19 @@ def _of_each(make: MakeOfOne, divided: Divided, ctx: VirtualContext) -> Iterator
 
 
 def reader_of(ctx: VirtualContext) -> Reader:
-    """The session, as the reader of definitions."""
+    """The `Reader` that prints definitions for this session."""
     return Reader(ctx.snapshot, ctx.search_path, ctx.settings)
 
 
 def wanted_schemas(ctx: VirtualContext) -> Iterable[Schema]:
-    """The schemas for a table with a row for each: those whose names or oids a query wants, or else all."""
+    """The schemas that a query filters on by name or oid, or all schemas if it has no such filter."""
     if ctx.wanted is None:
         return ctx.snapshot.schemas()
     return filter(None, map(ctx.snapshot.schema_by_id, sorted(schemas_with(ctx.snapshot, ctx.wanted[1]))))
 
 
 def lines_of(name: str) -> list[list[str]]:
-    """The fields of a data file's lines."""
+    """Read a TSV data file into lists of fields."""
     text = files(__package__).joinpath("data", f"{name}.tsv").read_text("utf-8")
     return [line.split("\t") for line in text.splitlines()]
 
@@ -161,7 +162,7 @@ def _generator(make: Make, names: list[str]) -> Rows:
             get = record.get
             if name and get(name) not in values:
                 continue
-            if not schema or get(schema) != "pg_toast":  # whose tables are listed in pg_class alone
+            if not schema or get(schema) != "pg_toast":  # its tables appear only in pg_class
                 yield tuple(map(get, names))
 
     return rows

@@ -1,4 +1,4 @@
-"""The rows of catalog tables that PostgreSQL 15 itself brings. They are data files."""
+"""Loads PostgreSQL 15's built-in catalog rows from data files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _reader(type_oid: int) -> Callable[[str], Any]:
 
 
 def rows_in_file(schema: str, name: str, ctx: VirtualContext) -> Iterator[Record]:
-    """The rows of the data file that has a table's name. It spells NULL as COPY does."""
+    """The rows of the data file named after a table. The file writes NULL as COPY does."""
     readers = [(column.name, _reader(column.type_oid)) for column in ctx.snapshot.virtual[schema, name].columns]
     for line in lines_of(name):
         yield {column: read(text) for (column, read), text in zip(readers, line, strict=True) if text != r"\N"}

@@ -1,4 +1,4 @@
-"""pg_stats and pg_statistic: the statistics of columns and of index expressions, as far as the user may read them.
+"""pg_stats and pg_statistic: the statistics of the columns and index expressions that the user may read.
 
 Source: PostgreSQL 15, src/backend/catalog/system_views.sql.
 """
@@ -23,7 +23,7 @@ from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.listings import schema_name
 
 _SCALING: Final = 0.1
-"""With more different values than this share of the rows, `n_distinct` is shown as a negative share."""
+"""If the distinct values exceed this fraction of the rows, `n_distinct` is shown as a negative fraction."""
 _SLOTS: Final = 5
 _COMMON, _HISTOGRAM = 1, 2
 _LESS, _EQUAL = 1, 3
@@ -32,7 +32,7 @@ _REAL: Final = struct.Struct("f")
 
 @rows_of("pg_stats")
 def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
-    """A row for each column that the user may read, of tables whose policies do not hold for that user."""
+    """A row for each column that the user may read, except in tables whose row security applies to the user."""
     access = ctx.access
     for table in ctx.snapshot.tables():
         found = ctx.snapshot.statistics_of(table)
@@ -43,12 +43,12 @@ def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
             if is_shown and _may_read(access, table.id, column.id):
                 record = _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
                 yield record | {"starelid": table.id, "staattnum": column.id}
-        if access is None or (access.owns(table) and _may_read(access, table.id, 0)):  # an index has only an owner
+        if access is None or (access.owns(table) and _may_read(access, table.id, 0)):  # indexes have no grants
             yield from _of_expressions(ctx, table, found)
 
 
 def _may_read(access: Access | None, oid: int, column: int) -> bool:
-    """Whether the user may read a column in all rows of a table. Column 0 stands for the whole table."""
+    """Whether the user may read a column in all rows of a table. Column 0 means the whole table."""
     if access is None:
         return True
     table = access.catalog.table_by_id(oid)
@@ -62,7 +62,7 @@ def _may_read(access: Access | None, oid: int, column: int) -> bool:
 
 @rows_of("pg_statistic")
 def pg_statistic(ctx: VirtualContext) -> Iterator[Record]:
-    """The rows of pg_stats by oids, with their lists in numbered slots."""
+    """The rows of pg_stats, identified by oids and with their lists in numbered slots."""
     for row in pg_stats(ctx):
         row.update(
             stainherit=False, stanullfrac=row["null_frac"], stawidth=row["avg_width"], stadistinct=row["n_distinct"]
@@ -79,7 +79,7 @@ def pg_statistic(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _is_known(found: ColumnStatistics | None) -> bool:
-    """The sample of an empty table says nothing of its columns."""
+    """Whether a column has real statistics. The sample of an empty table yields none."""
     return found is not None and found != ColumnStatistics(found.type_oid, 0.0, 0.0, 0)
 
 

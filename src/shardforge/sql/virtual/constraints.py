@@ -1,4 +1,4 @@
-"""pg_constraint."""
+"""pg_constraint: the constraints of tables and domains."""
 
 from __future__ import annotations
 

@@ -49,14 +49,14 @@ def pg_namespace(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_tablespace")
 def pg_tablespace(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's two; there are no others."""
+    """PostgreSQL's two built-in tablespaces. No others exist."""
     yield {"oid": 1663, "spcname": "pg_default", "spcowner": 10}
     yield {"oid": 1664, "spcname": "pg_global", "spcowner": 10}
 
 
 @rows_of("pg_db_role_setting")
 def pg_db_role_setting(ctx: VirtualContext) -> Iterator[Record]:
-    """ALTER ROLE ... SET, ALTER DATABASE ... SET."""
+    """The settings from ALTER ROLE ... SET and ALTER DATABASE ... SET."""
     found = [(0, role.id, role.settings) for role in ctx.snapshot.roles()]
     for database in ctx.snapshot.databases():
         found += [(database.id, role, settings) for role, settings in database.settings.items()]

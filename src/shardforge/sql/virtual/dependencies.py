@@ -1,4 +1,4 @@
-"""pg_depend and pg_shdepend: what must be there before something else. pg_dump orders its output by the first."""
+"""pg_depend and pg_shdepend: the dependencies between objects. pg_dump orders its output by pg_depend."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of_each("pg_depend", Divided.BY_ROUTINE)
 def routine_depends(ctx: VirtualContext, known: Known) -> Iterator[Record]:
-    """The dependencies of a user's routine, and of the casts that call it."""
+    """The dependencies of a user-defined routine, and of the casts that call it."""
     routine = known.routine
     if routine.id >= FIRST_USER_OID:
         yield from _routine_depends(ctx, routine)
@@ -163,7 +163,7 @@ def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
 
 
 def _member_depends(family: int, member: FamilyMember) -> Iterator[Record]:
-    """These rows tell pg_dump whether a member is written with its class or with its family."""
+    """A member's dependencies, from which pg_dump decides whether to dump it with its class or its family."""
     own, target = (FAMILY_OPERATOR, OPERATOR) if member.kind == "operator" else (FAMILY_FUNCTION, PROC)
     for table, used in ((target, member.target), (OPFAMILY, member.sort_family)):
         if used >= FIRST_USER_OID or used in pgdata.EXTENSION_OIDS:
@@ -212,7 +212,7 @@ def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own_table: int = 0) -> Iterator[Record]:
-    """The dependencies of a view's or policy's query. A policy's `own_table` counts only by its columns."""
+    """The dependencies of a view's or policy's query. A policy depends only on the columns of its `own_table`."""
     relations = tuple(used for used in query.depends_on if used != own_table)
     others = (*query.depends_on_types, *query.depends_on_routines)
     return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others), query.bindings)
@@ -239,7 +239,7 @@ def _uses(
 
 
 def _calls(ctx: VirtualContext, classid: int, oid: int, *texts: str | None) -> Iterator[Record]:
-    """The objects that stored expressions name, which have to be there before them."""
+    """The dependencies on the objects that stored expressions reference."""
     named, relations, operators = (
         {used for text in texts if text for used in find(text)}
         for find in (oids_named, relations_named, operators_named)
@@ -287,7 +287,7 @@ def _members(extension: Extension) -> Iterator[Record]:
 
 
 def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
-    """The types of the parameters and the result, which have to be there before it."""
+    """A routine's dependencies on its schema, its parameter and result types, and the objects that it uses."""
     yield _depends(PROC, routine.id, NAMESPACE, routine.schema_id, "n")
     for oid in dict.fromkeys([*(parameter.type_oid for parameter in routine.parameters), routine.result_type]):
         for used in type_below(oid) or ([oid] if ctx.snapshot.row_type(oid) is not None else []):
@@ -375,9 +375,9 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
 
 @rows_of("pg_shdepend")
 def pg_shdepend(ctx: VirtualContext) -> Iterator[Record]:
-    """The owners, grantees and roles of policies in this database, and of all databases themselves.
+    """The owners, grantees and policy roles of this database's objects, and of all databases themselves.
 
-    The roles that every cluster has are left out, as they cannot be dropped.
+    The built-in roles are omitted, because they cannot be dropped.
     """
     for classid, oid, sub, kind, roles in _role_uses(ctx.snapshot):
         for role in sorted(roles):
@@ -387,7 +387,7 @@ def pg_shdepend(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _role_uses(snapshot: CatalogSnapshot) -> Iterator[tuple[int, int, int, str, set[int]]]:
-    """(catalog, oid, column, kind of dependency, roles)"""
+    """Yield (catalog oid, object oid, column, dependency type, roles)."""
     owned: list[tuple[int, Iterable[Any]]] = [
         (CLASS, snapshot.relations()),
         (PROC, (known.routine for known in snapshot.routines)),

@@ -1,6 +1,6 @@
-"""Fails a dump that would lose or widen a right, because the catalog of the reported version cannot express it.
+"""Fails a dump that would lose or widen a privilege because the reported version's catalog cannot express it.
 
-Each check hangs on a catalog table that its program always reads. Other clients may read these tables as ever.
+Each check is attached to a catalog table that the dump program always reads. Other clients are not affected.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 _NOT_VALID_SINCE: Final = 18
 
 _Features = Iterator[tuple[int, str]]
-"""The oldest version whose dump keeps each feature, and its description."""
+"""Yields (oldest version whose dump preserves a feature, description of the feature)."""
 
 
 def check_dump_of_roles(ctx: VirtualContext) -> None:
@@ -33,7 +33,7 @@ def check_dump_of_database(ctx: VirtualContext) -> None:
 
 
 def _check(ctx: VirtualContext, features: _Features) -> None:
-    # PostgreSQL's programs empty the path by set_config, whatever their application_name. SET gives '""' instead.
+    # Recognize the dump programs, whatever their application_name: they empty the path with set_config. SET gives '""'.
     if ctx.settings.get("search_path") != "":
         return
     database = ctx.snapshot.database

@@ -1,4 +1,4 @@
-"""pg_statistic_ext: what CREATE STATISTICS has made."""
+"""pg_statistic_ext: the objects created by CREATE STATISTICS."""
 
 from __future__ import annotations
 

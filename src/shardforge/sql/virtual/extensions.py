@@ -36,7 +36,7 @@ CATALOGS: Final[dict[type, int]] = {
 
 @rows_of("pg_extension")
 def pg_extension(ctx: VirtualContext) -> Iterator[Record]:
-    """plpgsql, in name, and what CREATE EXTENSION made."""
+    """The installed extensions, and a nominal row for plpgsql."""
     yield {
         "oid": PLPGSQL_OID,
         "extname": PLPGSQL,
@@ -60,7 +60,7 @@ def pg_extension(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _available(ctx: VirtualContext) -> list[tuple[Package, str | None]]:
-    """The extensions that this node can install, each with the version that the database has."""
+    """The extensions that this node can install, each with its installed version, if any."""
     installed = {PLPGSQL: PLPGSQL_VERSION} | {one.name: one.version for one in ctx.snapshot.extensions}
     packages = wait_here(Folder(ctx.live.now).packages())
     return [(package, installed.get(package.name)) for package in packages]
@@ -75,7 +75,7 @@ def pg_available_extensions(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_available_extension_versions")
 def pg_available_extension_versions(ctx: VirtualContext) -> Iterator[Record]:
-    """The versions that it accepts. An update changes neither the schema nor the comment."""
+    """The versions that CREATE EXTENSION accepts. An update changes neither the schema nor the comment."""
     for package, installed in _available(ctx):
         for version, scripts in package.installations().items():
             first, control = package.control_of(scripts[0][0]), package.control_of(version)
@@ -92,14 +92,14 @@ def pg_available_extension_versions(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_init_privs")
 def pg_init_privs(ctx: VirtualContext) -> Iterator[Record]:
-    """The privileges that a new database or a script has given. pg_dump writes only how they have changed since."""
+    """The initial privileges set by database creation or an extension script. pg_dump writes only later changes."""
     catalog = ctx.snapshot
     schemas = filter(None, map(catalog.schema_by_name, OPEN_SCHEMAS))
     first = {(schema.id, 0): grants_of(replace(schema, acl=None)) for schema in schemas}
     lists = first | {(one.oid, one.column): one.acl for found in catalog.extensions for one in found.privileges}
     objects = objects_by_oid(catalog, (oid for oid, _ in lists))
     for (oid, column), acl in lists.items():
-        # A dump could not name a role that was dropped since.
+        # Omit dropped roles, which a dump could not reference.
         living = tuple(one for one in acl if all(map(catalog.role_by_id, {one.grantee, one.grantor} - {0})))
         yield {
             "objoid": oid,

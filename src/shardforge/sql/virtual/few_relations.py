@@ -1,4 +1,4 @@
-"""A snapshot of the catalog for queries of catalog tables that ask about few relations."""
+"""Provides a restricted catalog snapshot for system catalog queries that concern only a few relations."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 class FewRelations(CatalogSnapshot):
-    """A snapshot that lists no others than some relations, but knows them all."""
+    """A snapshot that iterates over only the given relations, but can still look up all of them."""
 
     __slots__ = ("_listed",)
 

@@ -37,7 +37,7 @@ def _procs() -> tuple[Record, ...]:
 
 
 def _traits(cost: str, rows: str, support: str, leakproof: str, parallel: str, library: str, body: str) -> Record:
-    """What PostgreSQL's catalog says of one of its functions, besides what the binder needs."""
+    """The pg_proc attributes of a built-in function that the binder does not need."""
     return {
         "procost": float(cost),
         "prorows": float(rows),
@@ -51,7 +51,7 @@ def _traits(cost: str, rows: str, support: str, leakproof: str, parallel: str, l
 
 @cache
 def _estimators() -> dict[int, tuple[int, int]]:
-    """The functions by which PostgreSQL estimates the selectivity of its operators, in restrictions and in joins."""
+    """The oids of the restriction and join selectivity estimators of PostgreSQL's operators."""
     return {int(oid): (int(restrict), int(join)) for oid, restrict, join in lines_of("operator_estimators")}
 
 
@@ -93,7 +93,7 @@ def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
 
 @kept_rows_of("pg_proc")
 def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's functions: what exists there; one that is not implemented says so when it is called."""
+    """All of PostgreSQL's functions. One that is not implemented here raises an error when it is called."""
     yield from _procs()
     newer = {row.oid for row in pgdata.newer_procs_in(ctx.snapshot.database.postgresql_version)}
     yield from (record for record in _procs_of(pgdata.NEWER) if record["oid"] in newer)
@@ -107,7 +107,7 @@ def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of_each("pg_proc", Divided.BY_ROUTINE)
 def user_procs(ctx: VirtualContext, known: Known) -> Iterator[Record]:
-    """A routine that a user has made."""
+    """The row of a user-defined routine."""
     languages = {name: oid for oid, name, *_ in LANGUAGES}
     routine = known.routine
     if routine.id >= FIRST_USER_OID:
@@ -210,7 +210,7 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of("pg_cast")
 def pg_cast(ctx: VirtualContext) -> Iterator[Record]:
-    """Casts. The rows are kept, because pg_dump searches them once for each function."""
+    """Casts. The rows are cached, because pg_dump searches them once for each function."""
     for c in pgdata.casts().values():
         if not _is_listed(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
             continue

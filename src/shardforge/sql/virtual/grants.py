@@ -1,4 +1,4 @@
-"""Access lists as the standard's views show them, and default privileges."""
+"""The privilege views of information_schema, and pg_default_acl."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from shardforge.sql.virtual.types import listed_collations
 
 
 def _granted(ctx: VirtualContext, grants: Iterable[Grant], owner: int, rights: str = "") -> Iterator[Record]:
-    """A record for each right, with who gave it to whom. These two see it."""
+    """A record for each privilege, with its grantor and grantee, who are its audience."""
     for grant in grants:
         owns = _has_rights_of(ctx, grant.grantee, owner)
         for letter in grant.rights:
@@ -66,7 +66,10 @@ _Make = Callable[..., Iterable[Record]]
 
 
 def _both_views(kind: str, register: Callable[[str], Callable[[_Make], object]]) -> Callable[[_Make], _Make]:
-    """Register rows for `role_KIND_grants`, and for `KIND_privileges`, where everybody sees the rights of PUBLIC."""
+    """Register rows for `role_KIND_grants` and for `KIND_privileges`.
+
+    The latter shows grants to PUBLIC to all roles.
+    """
 
     def both(make: _Make) -> _Make:
         def with_public(*arguments: Any) -> Iterator[Record]:
@@ -105,7 +108,7 @@ def table_privileges(ctx: VirtualContext) -> Iterator[Record]:
 
 @_both_views("column", _fresh)
 def column_privileges(ctx: VirtualContext) -> Iterator[Record]:
-    """Rights on columns: those on the whole table, and their own."""
+    """Column privileges, including those granted on the whole table."""
     for relation, whole in _relations(ctx, COLUMN_RIGHTS):
         table = name_of(ctx, "table", relation)
         for column in columns_of(relation):
@@ -135,7 +138,7 @@ def _usage(ctx: VirtualContext, found: Sequence | Domain, kind: str) -> Iterator
 
 @_both_views("usage", _kept)
 def collation_privileges(ctx: VirtualContext) -> Iterator[Record]:
-    """Everybody may use each collation."""
+    """USAGE of collations, which PUBLIC always has."""
     for found in listed_collations(ctx):
         for record in _granted(ctx, [Grant(0, "U", found.owner)], found.owner):
             yield {**record, **name_of(ctx, "object", found), "object_type": "COLLATION"}
@@ -173,7 +176,7 @@ def catalog_row_privileges(ctx: VirtualContext) -> Iterator[Record]:
 
 @_both_views("udt", partial(_kept, by_relation=True))
 def row_privileges(ctx: VirtualContext) -> Iterator[Record]:
-    """USAGE of the row types of other relations, materialized views among them."""
+    """USAGE of the row types of stored relations, including materialized views."""
     for relation in ctx.snapshot.relations():
         if isinstance(relation, Table | View):
             yield from _type_usage(ctx, relation)

@@ -28,11 +28,11 @@ METHODS: Final = (
     (3580, "brin", 335, "i"),
 )
 _HANDLERS: Final = {"ivfflat": "ivfflathandler", "hnsw": "hnswhandler", "bloom": "blhandler"}
-"""The functions of the access methods that extensions bring."""
+"""The handler functions of the access methods that extensions provide."""
 
 
 def vector(values: list[int]) -> Array:
-    """An int2vector or oidvector: its bounds begin at 0."""
+    """An int2vector or oidvector, whose lower bound is 0."""
     return Array(tuple(values), (len(values),), (0,))
 
 
@@ -45,7 +45,7 @@ def pg_index(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def is_valid(snapshot: CatalogSnapshot, table: Table, index: Index) -> bool:
-    """Whether the index is complete: of a partitioned table, whether each partition has its part."""
+    """Whether the index is complete. On a partitioned table, every partition must have a valid attached index."""
     parts = [part for part in map(snapshot.table_by_id, table.partitions) if part is not None]
     return index.state == "public" and all(
         any(own.parent == index.id and is_valid(snapshot, part, own) for own in part.indexes) for part in parts
@@ -89,7 +89,7 @@ def _index(table: Table, index: Index) -> Record:
 
 @rows_of("pg_am")
 def pg_am(ctx: VirtualContext) -> Iterator[Record]:
-    """Access methods by PostgreSQL's names; CREATE INDEX says which are supported."""
+    """PostgreSQL's access methods. CREATE INDEX determines which of them are supported."""
     names = [name for name, source in OF_EXTENSIONS.items() if ctx.snapshot.extensions.named(source) is not None]
     own = [(ACCESS_METHODS[name], name, function_named(_HANDLERS[name]), "i") for name in names]
     for oid, name, handler, kind in (*METHODS, *own):

@@ -72,7 +72,7 @@ def columns(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
 
 @of_types("attributes")
 def attributes(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
-    """The attributes of a composite type. One of a domain names that domain, and has the sizes of the type below."""
+    """The attributes of a composite type. A domain attribute shows the domain's name and its base type's sizes."""
     for column in fields_of(found) if isinstance(found, CompositeType) else ():
         yield {
             **_facts(ctx, column),
@@ -94,7 +94,7 @@ def _facts(ctx: VirtualContext, column: Column) -> Record:
 
 
 def _type_of(ctx: VirtualContext, column: Column) -> Record:
-    """The column's type and collation. A column of a domain shows the type below it, and the domain besides."""
+    """The column's type and collation. A domain column shows both the base type and the domain."""
     domain = ctx.snapshot.domain_by_id(column.domain) if column.domain else None
     collation = collation_facts(ctx, collation_of(ctx, column))
     if domain is None or column.domain != domain.id:

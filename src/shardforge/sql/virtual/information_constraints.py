@@ -166,7 +166,7 @@ def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
 @of_types("check_constraints")
 @of_relations("check_constraints")
 def check_constraints(ctx: VirtualContext, found: Listed | UserType) -> Iterator[Record]:
-    """The CHECK constraints of a table or domain, and NOT NULL in their form."""
+    """The CHECK constraints of a table or domain, and NOT NULL constraints written as CHECKs."""
     if isinstance(found, Table | Domain):
         table = found if isinstance(found, Table) else None
         common = {**_place(ctx, found, "constraint"), AUDIENCE: owners(found)}
@@ -183,7 +183,7 @@ def _clause(reader: Reader, owner: Table | Domain, check: Check) -> str:
 
 
 def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int, ...]]]:
-    """(constraint's table, its name, the table it is about, the columns): of a foreign key, the referenced ones."""
+    """Yield (constraint's table, its name, used table, used columns). A foreign key uses the referenced ones."""
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             if index.constraint and not index.exclusion:
@@ -198,7 +198,7 @@ def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int,
 
 @kept_rows_of("constraint_column_usage", INFORMATION, by_relation=True)
 def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns that constraints are about."""
+    """The columns that constraints use."""
     not_nulls = [
         (table, one.name, table, (one.column.id,))
         for table in ctx.snapshot.tables()
@@ -219,7 +219,7 @@ def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of("constraint_table_usage", INFORMATION, by_relation=True)
 def constraint_table_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The tables that keys are about."""
+    """The tables that keys and foreign keys use."""
     for owner, name, table, _ in _usages(ctx):
         if not any(check.name == name for check in owner.checks):
             yield {

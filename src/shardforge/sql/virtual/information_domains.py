@@ -23,18 +23,18 @@ from shardforge.sql.virtual.listings import schema_name
 
 
 def _wanted_types[T](ctx: VirtualContext, kind: type[T]) -> Iterator[T]:
-    """The types of one kind in the schemas that a query wants."""
+    """The types of one kind in the schemas that a query filters on."""
     for schema in wanted_schemas(ctx):
         yield from (found for found in ctx.snapshot.user_types.of_schema(schema.id) if isinstance(found, kind))
 
 
 @rows_of("domains", INFORMATION)
 def domains(ctx: VirtualContext) -> Iterator[Record]:
-    """Domains, with the types below them."""
+    """Domains, with their base types."""
     database = ctx.snapshot.database.name
     for domain in (*INFORMATION_DOMAINS, *_wanted_types(ctx, Domain)):
         facts = facts_below(ctx, domain)
-        if facts["data_type"] == "ARRAY":  # this view alone spells an array out
+        if facts["data_type"] == "ARRAY":  # only this view spells out the array type
             built_in = facts["udt_schema"] == "pg_catalog"
             facts["data_type"] = format_type(domain.type_oid, None) if built_in else "USER-DEFINED"
         yield {

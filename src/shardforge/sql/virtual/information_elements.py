@@ -1,4 +1,4 @@
-"""information_schema: data_type_privileges lists all that has a type, and element_types the arrays among that.
+"""information_schema: data_type_privileges lists everything that has a type, and element_types the arrays.
 
 Source: PostgreSQL 15, chapter 37 of the manual.
 """
@@ -35,7 +35,7 @@ class _Typed(NamedTuple):
     """A column, an attribute, a domain, a parameter or a result."""
 
     within: Record
-    """The columns that name its object."""
+    """The columns that identify the containing object."""
     number: int | None
     type_oid: int
     audience: Audience | None

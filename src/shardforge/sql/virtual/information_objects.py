@@ -1,4 +1,4 @@
-"""The objects that information_schema lists, and the columns that name them."""
+"""Helpers that select the objects that information_schema lists, and build the columns that name them."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ Listed = Table | View | VirtualTable
 
 
 def yes_no(value: object) -> str:
-    """The standard's boolean."""
+    """A boolean as the SQL standard's YES or NO."""
     return "YES" if value else "NO"
 
 
 def is_listed(relation: object) -> TypeGuard[Table | View]:
-    """Whether this is a user's table or view. The standard does not know materialized views."""
+    """Whether this is a user table or view. Materialized views are not part of the standard."""
     return isinstance(relation, View) or (isinstance(relation, Table) and relation.query is None)
 
 
@@ -43,13 +43,13 @@ def name_of(ctx: VirtualContext, prefix: str, found: Listed | Sequence | UserTyp
 
 
 def specific_name(name: str, oid: int) -> str:
-    """The name that sets a routine apart from its overloads."""
+    """The specific name, which distinguishes a routine from its overloads."""
     suffix = f"_{oid}"
     return name.encode()[: 63 - len(suffix)].decode(errors="ignore") + suffix
 
 
 def of_relations(view: str) -> Callable[[MakeOfOne], MakeOfOne]:
-    """Register the function as the kept rows about each table or view, be it the catalog's or a user's."""
+    """Register a function that generates the cached rows for each table or view, system or user-defined."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
         @kept_rows_of(view, INFORMATION)
@@ -66,7 +66,7 @@ def of_relations(view: str) -> Callable[[MakeOfOne], MakeOfOne]:
 
 
 def of_types(view: str) -> Callable[[MakeOfOne], MakeOfOne]:
-    """Register the function as the kept rows about each type of users, and each domain of information_schema."""
+    """Register a function that generates the cached rows for each user-defined type and information_schema domain."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
         @kept_rows_of(view, INFORMATION)

@@ -47,7 +47,7 @@ _MODES: Final = {"i": "IN", "v": "IN", "o": "OUT", "t": "OUT", "b": "INOUT"}
 
 
 def built_in_procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
-    """(schema, row of pg_proc) of the routines of PostgreSQL and of the database's extensions."""
+    """Yield (schema, pg_proc row) for the routines of PostgreSQL and of the database's extensions."""
     sources = {"": "pg_catalog", pgdata.INFORMATION_SCHEMA: INFORMATION}
     sources |= {extension.name: schema_name(ctx, extension.schema_id) for extension in ctx.snapshot.extensions}
     built_in: list[tuple[str, Iterable[pgdata.ProcRow]]] = [
@@ -60,19 +60,19 @@ def built_in_procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
 
 
 def procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow, Routine | None]]:
-    """(schema, row of pg_proc, descriptor) of the built-in routines, and of those of users."""
+    """Yield (schema, pg_proc row, descriptor) for the built-in and the user-defined routines."""
     yield from ((schema, row, None) for schema, row in built_in_procs(ctx))
     for routine in _wanted_routines(ctx):
         yield schema_name(ctx, routine.schema_id), row_of(routine, declared=True), routine
 
 
 def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
-    """The routines of users in the schemas that a query wants."""
+    """The user-defined routines in the schemas that a query filters on."""
     return (routine for schema in wanted_schemas(ctx) for routine in ctx.snapshot.routines.of_schema(schema.id))
 
 
 def callers(ctx: VirtualContext, row: pgdata.ProcRow, own: Routine | None) -> Audience | None:
-    """Those who own a routine or may call it. None stands for everybody."""
+    """The audience of roles that own or may call a routine, or None for all roles."""
     if secured := own or extension_function(ctx.snapshot.extensions, row.oid):
         return holders(secured, "X")
     if may_call(row.proname, ()):
@@ -145,7 +145,7 @@ def parameters(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _own(ctx: VirtualContext) -> Iterator[tuple[Routine, Record]]:
-    """The routines of users, each with the columns that name it."""
+    """The user-defined routines, each with the columns that name it."""
     for routine in _wanted_routines(ctx):
         yield routine, routine_names(ctx, schema_name(ctx, routine.schema_id), routine.name, routine.id)
 
@@ -163,7 +163,7 @@ def _relations_used(ctx: VirtualContext, routine: Routine) -> Iterator[Table | V
 
 @rows_of("routine_routine_usage", INFORMATION)
 def routine_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The functions that a routine calls in its defaults, or in a body of SQL's standard."""
+    """The functions that a routine calls in its defaults or its SQL-standard body."""
     for routine, identity in _own(ctx):
         for oid in sorted(_in_defaults(routine, routines_named).union(routine.uses.others if routine.uses else ())):
             known = ctx.snapshot.routines.get(oid)
@@ -175,7 +175,7 @@ def routine_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("routine_sequence_usage", INFORMATION)
 def routine_sequence_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The sequences that a routine names there."""
+    """The sequences that a routine references in its defaults or its SQL-standard body."""
     for routine, identity in _own(ctx):
         for used in _relations_used(ctx, routine):
             if isinstance(used, Sequence):
@@ -184,7 +184,7 @@ def routine_sequence_usage(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("routine_table_usage", INFORMATION)
 def routine_table_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The tables and views that a routine names there."""
+    """The tables and views that a routine references in its defaults or its SQL-standard body."""
     for routine, identity in _own(ctx):
         for used in _relations_used(ctx, routine):
             if is_listed(used):
@@ -193,7 +193,7 @@ def routine_table_usage(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("routine_column_usage", INFORMATION)
 def routine_column_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns that a body of SQL's standard names."""
+    """The columns that an SQL-standard body references."""
     for routine, identity in _own(ctx):
         for oid, column_id in routine.uses.columns if routine.uses else ():
             used = ctx.snapshot.relation_by_id(oid)

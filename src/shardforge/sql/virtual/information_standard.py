@@ -1,4 +1,4 @@
-"""information_schema: character sets, collations, and the lists about the SQL standard.
+"""information_schema: character sets, collations, and the tables on SQL standard conformance.
 
 Source: PostgreSQL 15, chapter 37 of the manual.
 """
@@ -21,7 +21,7 @@ _ENCODING: Final = "UTF8"
 @kept_rows_of("collations", INFORMATION)
 @kept_rows_of("collation_character_set_applicability", INFORMATION)
 def collations(ctx: VirtualContext) -> Iterator[Record]:
-    """Collations. All databases have one encoding, so each of them applies."""
+    """Collations. All databases use the same encoding, so every collation applies."""
     for found in listed_collations(ctx):
         yield {**name_of(ctx, "collation", found), "pad_attribute": "NO PAD", "character_set_name": _ENCODING}
 
@@ -43,7 +43,7 @@ def character_sets(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("sql_implementation_info", INFORMATION)
 def sql_implementation_info(ctx: VirtualContext) -> Iterator[Record]:
-    """What the standard leaves to each implementation, with the version that the database reports."""
+    """Implementation-defined properties, including the version that the database reports."""
     yield from rows_in_file(INFORMATION, "sql_implementation_info", ctx)
     major, minor = divmod(int(ctx.settings.get("server_version_num") or 0), 10_000)
     yield {

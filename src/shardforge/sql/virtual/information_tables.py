@@ -77,7 +77,7 @@ def _type_of_table(ctx: VirtualContext, relation: Listed) -> Record:
 
 @rows_of("views", INFORMATION)
 def views(ctx: VirtualContext) -> Iterator[Record]:
-    """Views, and whether they can be written through."""
+    """Views, and whether they are updatable."""
     for view in ctx.snapshot.views():
         events = writable_events(ctx.snapshot, view)
         yield {
@@ -97,7 +97,7 @@ def views(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("sequences", INFORMATION)
 def sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """Sequences that are not an identity column's own."""
+    """Sequences, except those of identity columns."""
     for s in ctx.snapshot.sequences():
         if s.identity:
             continue
@@ -144,5 +144,5 @@ def applicable_roles(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("administrable_role_authorizations", INFORMATION)
 def administrable_role_authorizations(ctx: VirtualContext) -> Iterator[Record]:
-    """Those memberships that have the admin option."""
+    """The applicable memberships that have the admin option."""
     return (record for record in applicable_roles(ctx) if record["is_grantable"] == "YES")

@@ -53,7 +53,7 @@ def _located(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
 
 
 def element_type(ctx: VirtualContext, oid: int) -> int:
-    """The type of an array's elements; 0 for a type that is no array."""
+    """The element type of an array type, or 0 for any other type."""
     if ctx.snapshot.type_by_id(oid) is not None:
         return oid - 1 if oid % 2 else 0
     relation = ctx.snapshot.parts.row_types.get(oid)
@@ -69,7 +69,7 @@ def type_facts(ctx: VirtualContext, oid: int, typmod: int) -> Record:
 
 
 def facts_below(ctx: VirtualContext, domain: Domain) -> Record:
-    """`type_facts` of the type that a domain is made of."""
+    """The `type_facts` of a domain's base type."""
     return type_facts(ctx, domain.parent or domain.type_oid, domain.typmod)
 
 
@@ -106,7 +106,7 @@ def collation_of(ctx: VirtualContext, column: Column) -> str:
 
 
 def collation_facts(ctx: VirtualContext, kept: str) -> Record:
-    """The columns that name a collation; none for the default one."""
+    """The columns that name a collation. Empty for the default collation."""
     if kept in ("", "default"):
         return {}
     found = ctx.snapshot.objects.get(own_oid(kept))

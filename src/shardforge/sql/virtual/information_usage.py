@@ -60,7 +60,7 @@ def _calls(ctx: VirtualContext, caller: Record, oids: Iterable[int]) -> Iterator
 
 @kept_rows_of("view_routine_usage", INFORMATION, by_relation=True)
 def view_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The functions of users that each view calls."""
+    """The user-defined functions that each view calls."""
     for view in ctx.snapshot.views():
         yield from _calls(ctx, name_of(ctx, "table", view), view.depends_on_routines)
 
@@ -68,7 +68,7 @@ def view_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
 @of_types("check_constraint_routine_usage")
 @of_relations("check_constraint_routine_usage")
 def check_constraint_routine_usage(ctx: VirtualContext, found: Listed | UserType) -> Iterator[Record]:
-    """The functions of users that the checks of a table or domain call."""
+    """The user-defined functions that the checks of a table or domain call."""
     if isinstance(found, Table | Domain):
         for check in found.checks:
             caller = named(ctx, "constraint", schema_name(ctx, found.schema_id), check.name)
@@ -76,7 +76,7 @@ def check_constraint_routine_usage(ctx: VirtualContext, found: Listed | UserType
 
 
 def _used_type(ctx: VirtualContext, oid: int) -> Record:
-    """A type, or the one that it is made of if it is a domain."""
+    """The columns that name a type, or its base type if it is a domain."""
     domain = ctx.snapshot.domain_by_id(oid)
     if domain is not None and domain.id == oid:
         oid = domain.parent or domain.type_oid
@@ -104,6 +104,6 @@ def column_domain_usage(ctx: VirtualContext, relation: Listed) -> Iterator[Recor
 
 @of_types("domain_udt_usage")
 def domain_udt_usage(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
-    """The type that a domain is made of."""
+    """The base type of a domain."""
     if isinstance(found, Domain):
         yield name_of(ctx, "domain", found) | _used_type(ctx, found.id)

@@ -1,15 +1,14 @@
-"""Keeps the rows of catalog tables from one snapshot of a database to the next, and finds them by their values.
+"""Caches the rows of system catalog tables across the snapshots of a database, and looks them up by value.
 
-A table consists of sections. A section has one group of rows, or one for each relation, type or other object. A group
-serves every snapshot that gives the answers from which it was made, so uncommitted DDL and rollbacks need no case of
-their own.
+A table consists of *sections*, one per generator function. A section has a single *group* of rows, or one group per
+relation, type or other object. A group records the catalog reads from which it was built, and is valid for every
+snapshot that gives the same results. Uncommitted DDL and rollbacks therefore need no special handling.
 
-The groups of objects are bounded: those that were used longest ago are given up, and made again when they are wanted.
-A scan of more objects than fit makes its rows without groups. A listing knows which objects have a value in a column,
-and holds no rows.
+The per-object groups form an LRU cache, and evicted groups are rebuilt on demand. A scan of more objects than fit
+bypasses the cache. A *listing* is an index from column values to the objects that have them, and holds no rows.
 
-Sessions share all of this, and may yield anywhere. So nothing is stored before it is complete, and nothing that was
-stored is edited, except that a cache gains or loses an entry.
+All sessions share these structures and may yield at any point. Nothing is stored until it is complete, and stored data
+is never modified, except that a cache gains or loses entries.
 """
 
 from __future__ import annotations
@@ -32,20 +31,20 @@ from shardforge.sql.virtual.reads import WHOLE, NotingSnapshot, still_hold
 type Row = tuple[Any, ...]
 
 LISTINGS_MAX: Final = 3
-"""The snapshots for which a section keeps a listing. Sessions with uncommitted DDL each have their own."""
+"""The number of snapshots for which a section keeps a listing. Each session with uncommitted DDL has its own."""
 ROWS_MAX: Final = 60_000
-"""The rows of objects that a database keeps."""
+"""The capacity of a database's per-object cache, in rows."""
 _SCAN_SHARE: Final = 16
-"""A scan keeps nothing if it reads more objects than this part of ROWS_MAX. It would only push out what others use."""
+"""A scan of more than ROWS_MAX / this many objects caches nothing, because it would only evict useful entries."""
 _OBJECTS_A_STEP: Final = 64
 _GROUP_ROWS: Final = 3
-"""A group itself takes as much memory as this number of rows."""
+"""The memory overhead of a group, measured in rows."""
 SCANNED_MAX: Final = 32
-"""A group with more rows is searched by an index."""
+"""A group with more rows than this is searched through an index."""
 
 
 class Printed:
-    """A text that depends on the reader's search path or settings. A kept row holds the way to print it."""
+    """Deferred text that depends on the reader's search path or settings. A cached row stores how to print it."""
 
     __slots__ = ("_arguments", "_function")
 
@@ -54,17 +53,20 @@ class Printed:
         self._arguments = arguments
 
     def text(self, ctx: VirtualContext) -> object:
-        """The result of the function, which takes the reader and then the arguments."""
+        """Call the function with the session's `Reader` and the stored arguments."""
         return self._function(Reader(ctx.snapshot, ctx.search_path, ctx.settings), *self._arguments)
 
 
 def printed(row: Row, ctx: VirtualContext) -> Row:
-    """A row as one session sees it."""
+    """Resolve the `Printed` values of a row for one session."""
     return tuple([value.text(ctx) if type(value) is Printed else value for value in row])
 
 
 class Divided(Enum):
-    """The objects of which each has a group of its own. The value is the path to a snapshot's map of them."""
+    """The kind of object by which a section is divided into groups.
+
+    The value is the path to a snapshot's map of them.
+    """
 
     BY_RELATION = "_relations"
     BY_TYPE = "user_types._by_id"
@@ -73,31 +75,31 @@ class Divided(Enum):
     BY_SCHEMA = "_schemas"
 
     def objects(self, snapshot: CatalogSnapshot) -> SharedMap[int, Any]:
-        """All of them, by their oids."""
+        """All objects of this kind, by oid."""
         found: SharedMap[int, Any] = attrgetter(self.value)(snapshot)
         return found
 
 
 class Section(NamedTuple):
-    """Some rows of a catalog table, which follow from the catalog alone."""
+    """A part of a catalog table whose rows depend only on the catalog."""
 
     rows: Rows
     divided: Divided | None
 
 
 class _Sources(NamedTuple):
-    """The part of a `VirtualContext` that the maker of a section may use."""
+    """The part of a `VirtualContext` that a section's generator may use."""
 
     snapshot: CatalogSnapshot
     settings: VirtualSettings
-    """They are needed to bind a view, and must leave no trace in the rows."""
+    """Needed to bind a view. The rows must not depend on them."""
     listed: Sequence[Any] = ()
     """The objects whose rows are wanted."""
     wanted: None = None
 
 
 def listed(ctx: VirtualContext, divided: Divided) -> Iterable[Any]:
-    """The objects whose rows the maker of a section is to make."""
+    """The objects for which a section's generator should produce rows."""
     sources: object = ctx
     return sources.listed if isinstance(sources, _Sources) else divided.objects(ctx.snapshot).values()
 
@@ -110,7 +112,7 @@ def _matching(index: Mapping[Any, Collection[int]], wanted: Wanted) -> list[Coll
 
 
 def _candidates(index_of: Callable[[int], Mapping[Any, Collection[int]]], wanted: Sequence[Wanted]) -> set[int]:
-    """The entries for the condition that has the fewest."""
+    """The index entries that match the most selective condition."""
     found = [_matching(index_of(one.place), one) for one in wanted]
     return set().union(*min(found, key=lambda entries: sum(map(len, entries))))
 
@@ -122,17 +124,17 @@ def _passing(rows: list[Row], wanted: Sequence[Wanted]) -> list[Row]:
 
 
 class _Group:
-    """Rows that are made together, and what they were made from."""
+    """Rows that are generated together, and the catalog reads that they depend on."""
 
     __slots__ = ("_indexes", "_prints", "_version", "reads", "rows", "subject")
 
     def __init__(self, section: Section, ctx: VirtualContext, subject: Any) -> None:
-        """`subject` is the object of a divided section, and otherwise None."""
+        """`subject` is the group's object in a divided section, and otherwise None."""
         noting = NotingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
         self.subject = subject
         self.reads = noting.reads
         self._version = ctx.snapshot.version
-        """The version of the last snapshot in which they held."""
+        """The version of the last snapshot for which the reads were valid."""
         self.rows: list[Row] = []
         self._prints = False
         self._indexes: dict[int, dict[Any, list[int]]] = {}
@@ -165,7 +167,7 @@ class _Group:
 
 
 class _Groups:
-    """The latest groups of one database."""
+    """The cached groups of one database."""
 
     def __init__(self) -> None:
         self._whole: dict[Section, _Group] = {}
@@ -188,7 +190,10 @@ class _Groups:
         return group
 
     def _keep(self, key: tuple[Section, int], group: _Group) -> None:
-        """Make a group the latest, and give up the oldest. Nobody else may run meanwhile, or the count would drift."""
+        """Insert a group as most recently used, and evict the oldest.
+
+        This must not yield, or the row count would drift.
+        """
         groups = self._of_objects
         if (known := groups.pop(key, None)) is not None:  # another session may have stored one meanwhile
             self._rows -= len(known.rows) + _GROUP_ROWS
@@ -200,7 +205,7 @@ class _Groups:
 
 _READS: Final = -2
 _HAS_ROWS: Final = -1
-"""A listing indexes these two as it does columns: what each group has read, and whether it has rows."""
+"""Pseudo-columns that a listing also indexes: the reads of each group, and whether it has rows."""
 
 
 def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
@@ -212,7 +217,7 @@ def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
 
 
 class _Listing:
-    """The objects of one snapshot, by the values that their groups have in some columns."""
+    """An index of one snapshot's objects, by the values that their rows have in some columns."""
 
     def __init__(self, places: Iterable[int]) -> None:
         self.version = 0
@@ -226,7 +231,7 @@ class _Listing:
     def followed_by(
         self, snapshot: CatalogSnapshot, divided: Divided, group_of: Callable[[int, object], _Group]
     ) -> _Listing:
-        """The listing of another snapshot. Only the groups that their differences touch are read."""
+        """Derive the listing of another snapshot. Only the groups that the differences affect are read."""
         made, paths = _Listing(()), set(self._sources)
         made.version, made._objects, made._keys = snapshot.version, divided.objects(snapshot), self._keys.copy()
         made.indexes = {place: index.copy() for place, index in self.indexes.items()}
@@ -254,7 +259,7 @@ class _Listing:
         return found
 
     def find(self, wanted: Sequence[Wanted]) -> list[int]:
-        """The objects that may have wanted rows, the oldest first."""
+        """The objects that may have matching rows, oldest first."""
         if not wanted:
             return members(self.indexes[_HAS_ROWS], True)
         return sorted(_candidates(self.indexes.__getitem__, wanted))
@@ -279,7 +284,7 @@ def _listing(
 def _unkept_rows(
     section: Section, ctx: VirtualContext, objects: Mapping[int, Any], oids: Sequence[int], wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
-    """The wanted rows of some objects. Nothing notes what they are made from, so they cost less than a group's."""
+    """Generate the matching rows of some objects without caching. No reads are tracked, so this is cheaper."""
     for first in range(0, len(oids), _OBJECTS_A_STEP):
         some, rows = oids[first : first + _OBJECTS_A_STEP], []
         subjects = [objects[oid] for oid in some if oid in objects]
@@ -294,7 +299,7 @@ def _unkept_rows(
 def find_rows(
     sections: Sequence[Section], ctx: VirtualContext, oids: Collection[int] | None, wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
-    """The wanted rows of a table. If `oids` are given, no other relations have such rows."""
+    """The rows of a table that match `wanted`. If `oids` is given, only those relations can have such rows."""
     derived, most = ctx.snapshot.derived, ROWS_MAX // _SCAN_SHARE
     groups: _Groups = derived.get(_Groups) or derived.setdefault(_Groups, _Groups())
     for section in sections:

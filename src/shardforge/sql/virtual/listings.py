@@ -27,7 +27,7 @@ def schema_name(ctx: VirtualContext, oid: int) -> str:
 
 @rows_of("pg_tables")
 def pg_tables(ctx: VirtualContext) -> Iterator[Record]:
-    """Tables, the catalog's included."""
+    """All tables, including the system catalogs."""
     flags = {"hasindexes": False, "hasrules": False, "hastriggers": False, "rowsecurity": False}
     for (schema, name), virtual in ctx.snapshot.virtual.items():
         if virtual.kind == "r":
@@ -80,7 +80,7 @@ def pg_views(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_rules")
 def pg_rules(ctx: VirtualContext) -> Iterator[Record]:
-    """Rules that users have made."""
+    """User-defined rules."""
     for relation, rule in ruled(ctx.snapshot):
         yield {
             "schemaname": schema_name(ctx, relation.schema_id),
@@ -107,7 +107,7 @@ def pg_matviews(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_sequences")
 def pg_sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """Sequences; last_value is NULL until one is given, and for a role that may neither read nor use the sequence."""
+    """Sequences. last_value is NULL before the first nextval, and for a role without SELECT or USAGE on it."""
     sequences = [s for s in ctx.snapshot.sequences() if not is_of_other_session(ctx, s)]
     positions = readable_positions(ctx, sequences, "Ur")
     for s in sequences:

@@ -28,7 +28,7 @@ def pg_opclass(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of_each("pg_opclass", Divided.BY_NAMED_OBJECT)
 def own_opclass(ctx: VirtualContext, found: NamedObject) -> Iterator[Record]:
-    """A user's operator class."""
+    """A user-defined operator class."""
     if isinstance(found, OperatorClass):
         yield {
             "oid": found.id,

@@ -52,7 +52,7 @@ def _default(ctx: VirtualContext, table: Table) -> int:
 
 @kept_rows_of("pg_inherits", by_relation=True)
 def pg_inherits(ctx: VirtualContext) -> Iterator[Record]:
-    """Partitions and their indexes, each with what it is a part of; tables and those that they inherit from."""
+    """The parent of each partition and partition index, and the parents of each inheritance child."""
     for table in ctx.snapshot.tables():
         pairs = [(index.id, index.parent) for index in table.indexes if index.parent]
         if table.bound is not None:

@@ -17,7 +17,7 @@ _WORDS: Final = {"*": "ALL", "r": "SELECT", "a": "INSERT", "w": "UPDATE", "d": "
 
 @rows_of("pg_policy")
 def pg_policy(ctx: VirtualContext) -> Iterator[Record]:
-    """Policies of row security. Their conditions are stored queries, which pg_get_expr prints."""
+    """Row security policies. Their conditions are stored queries, which pg_get_expr prints."""
     for table in ctx.snapshot.tables():
         for policy in table.policies:
             yield {
@@ -34,7 +34,7 @@ def pg_policy(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_policies")
 def pg_policies(ctx: VirtualContext) -> Iterator[Record]:
-    """The policies, with names in place of oids."""
+    """The policies, with names instead of oids."""
 
     def shown(query: View | None) -> str | None:
         return None if query is None else policy_text(reader_of(ctx), query, Style())

@@ -1,4 +1,4 @@
-"""The pg_stat_progress views of what can be watched here: COPY FROM and CREATE INDEX."""
+"""The pg_stat_progress views for the commands that report progress: COPY FROM and CREATE INDEX."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def _common(ctx: VirtualContext, pid: int, database: str, table: int) -> Record:
 
 @rows_of("pg_stat_progress_copy")
 def pg_stat_progress_copy(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each COPY FROM under way. How much will come is not known."""
+    """One row for each running COPY FROM. The total size is unknown."""
     for pid, progress in ctx.progress():
         if isinstance(progress, CopyProgress):
             yield {

@@ -1,6 +1,7 @@
-"""Notes what the maker of some rows reads of the catalog, so that the rows last until an answer changes.
+"""Records the catalog reads of a row generator, so that its rows stay cached until one of the results changes.
 
-Reads are noted at the snapshot's attributes, below all its methods. So a maker declares nothing, and cannot forget to.
+Reads are recorded at the level of the snapshot's attributes, below all its methods. A generator therefore declares no
+dependencies, and cannot forget one.
 """
 
 from __future__ import annotations
@@ -18,17 +19,17 @@ from shardforge.sql.catalog.statistics import DatabaseStatistics
 from shardforge.sql.catalog.usertypes import UserTypes
 
 WHOLE: Final = object()
-"""The key of a read that took an attribute as a whole."""
+"""The key recorded for a read of an entire attribute."""
 
 _SETS_OF_MAPS: Final[dict[str, type]] = {"objects": NamedObjects, "routines": RoutineIndex, "user_types": UserTypes}
-"""Each slot of these sets is a map. So a new type in one schema leaves the rows of other schemas as they are."""
+"""Objects whose slots are maps, tracked per key. A new type in one schema then invalidates no other schema's rows."""
 
 type Reads = dict[tuple[str, Any], object]
-"""The answers, by the dotted name of a snapshot's attribute and a key in it. None: it had no such entry."""
+"""The result of each read, by (dotted attribute path, key). None means that the entry did not exist."""
 
 
 def still_hold(reads: Reads, snapshot: CatalogSnapshot) -> bool:
-    """Whether a snapshot gives the same answers. Descriptors are immutable, so identities are compared."""
+    """Whether the reads give the same results in a snapshot. Descriptors are immutable, so this compares identity."""
     for (path, key), answer in reads.items():
         source = attrgetter(path)(snapshot)
         if (source if key is WHOLE else source.get(key)) is not answer:
@@ -71,7 +72,7 @@ class _NotingParts:
 
 
 class NotingSnapshot(CatalogSnapshot):
-    """Answers as its snapshot does, and collects the `reads`. If it is given a relation, it lists no other."""
+    """A proxy for a snapshot that records its `reads`. If it is given a relation, it lists only that one."""
 
     __slots__ = ("_listed", "_snapshot", "reads")
 
@@ -98,7 +99,7 @@ class NotingSnapshot(CatalogSnapshot):
 
     @property
     def parts(self) -> Parts:
-        """The snapshot's parts, whose reads are noted too."""
+        """The snapshot's parts, whose reads are also recorded."""
         return cast("Parts", _NotingParts(self._snapshot, self.reads))
 
     def relations(self) -> Iterator[StoredRelation]:

@@ -1,4 +1,4 @@
-"""pg_class, pg_attribute, pg_attrdef, pg_sequence, pg_rewrite, pg_description, pg_depend: relations and columns."""
+"""pg_class, pg_attribute, pg_attrdef, pg_sequence and pg_rewrite: relations, their columns and their rules."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ SEARCH_DICTIONARY: Final = 3600
 SEARCH_TEMPLATE: Final = 3764
 EXTENDED_STATISTICS: Final = 3381
 _C: Final = 950
-"""The collation of the texts in catalog tables."""
+"""The oid of the C collation, which text columns of system catalogs use."""
 HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
@@ -91,12 +91,12 @@ def _type_facts() -> dict[int, tuple[int, bool, str, str, int]]:
 
 
 def live(relation: Table | View) -> list[Column]:
-    """The columns that pg_attribute shows: dropped ones too, hidden ones not."""
+    """The columns that pg_attribute shows, which include dropped columns but not hidden ones."""
     return [column for column in relation.columns if not column.hidden]
 
 
 def visible_indexes(table: Table) -> list[Index]:
-    """The indexes that have a name: not the hidden row number's."""
+    """The named indexes, which excludes the index on the hidden row number."""
     return [index for index in table.indexes if index.name]
 
 
@@ -161,13 +161,13 @@ def persistence(relation: Any) -> str:
 
 @kept_rows_of("pg_class")
 def pg_class(ctx: VirtualContext) -> Iterator[Record]:
-    """The catalog's own tables."""
+    """The rows of the system catalogs themselves."""
     yield from _system_classes(ctx.snapshot.database.postgresql_version)
 
 
 @kept_rows_of_each("pg_class", Divided.BY_TYPE)
 def composite_classes(ctx: VirtualContext, composite: UserType) -> Iterator[Record]:
-    """A composite type."""
+    """The row of a composite type."""
     if isinstance(composite, CompositeType):
         yield _class(
             oid=composite.id,
@@ -319,7 +319,7 @@ def _table_kind(table: Table) -> str:
 
 
 def _missing_value(type_oid: int, stored: str) -> Array | Printed:
-    """The stored text of an enum is not its label, which may be renamed."""
+    """attmissingval. User-defined types are printed on read, since enums are not stored by label and can be renamed."""
     return Array((stored,)) if type_oid < FIRST_USER_OID else Printed(_with_labels, type_oid, stored)
 
 
@@ -342,7 +342,7 @@ def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, c
         fields["attcollation"] = collation_oid(collation, column.type_oid)
     known = find_type(column.type_oid)
     is_array = known is not None and known.category == "A" and known.length == -1
-    # An older pg_dump would take a virtual column's expression for a default, and could not restore old NULLs.
+    # An older pg_dump would mistake a virtual column's expression for a default, and could not restore existing NULLs.
     is_18, constraint = snapshot.database.postgresql_version >= 18, column.not_null_constraint
     return _attribute(
         relation.id,
@@ -373,7 +373,7 @@ _SYSTEM_COLUMNS: Final = (
 
 @kept_rows_of("pg_attribute")
 def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns of the catalog's own tables."""
+    """The columns of the system catalogs themselves."""
     yield from _system_attributes(ctx.snapshot.database.postgresql_version)
 
 
@@ -386,7 +386,7 @@ def composite_attributes(ctx: VirtualContext, composite: UserType) -> Iterator[R
 
 @kept_rows_of("pg_attribute", by_relation=True)
 def relation_attributes(ctx: VirtualContext) -> Iterator[Record]:
-    """Columns of every relation; system columns (negative attnum) of tables."""
+    """The columns of every relation, and the system columns (negative attnum) of tables."""
     for relation in ctx.snapshot.relations():
         if isinstance(relation, Sequence):
             for number, (name, type_oid) in enumerate(SEQUENCE_COLUMNS, start=1):
@@ -453,13 +453,13 @@ class Meaning(NamedTuple):
     """The facts learned by binding a view's query."""
 
     targets: str
-    """The origins of its columns, as a node tree. PostgREST finds the foreign keys behind views there."""
+    """The origins of its columns, as a node tree. PostgREST reads it to find the foreign keys behind views."""
     keys: frozenset[int]
-    """The constraints of primary keys without which its GROUP BY would name too few columns."""
+    """The primary key constraints that its GROUP BY relies on for functionally dependent columns."""
 
 
 _MEANINGS: Final[dict[tuple[int, int], tuple[View, Meaning]]] = {}
-"""The cache of meanings by database and view. A version may recur after a rollback, so it keeps the descriptor."""
+"""The cache, by (database, view). Entries hold the descriptor, because a version can recur after a rollback."""
 
 
 def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
@@ -469,14 +469,14 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     if known is not None and known[0] is view:
         return known[1]
     keys: set[int] = set()
-    # The query is bound as a definition: policies and unpopulated views below it raise no error.
+    # Bind the query as a definition, so that underlying policies and unpopulated views raise no error.
     environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
     try:
         outputs = bind_view(Scope(Shared(environment.for_definition())), view).outputs
     except QueryError as error:
         if not is_unbound(error):
             raise
-        outputs = ()  # it must not stop the dump of other objects
+        outputs = ()  # this must not abort the dump of other objects
     entries = [
         f"{{TARGETENTRY :resno {number} :resname {output.name} :ressortgroupref 0 :resorigtbl {output.table}"
         f" :resorigcol {output.attnum} :resjunk false}}"
@@ -490,7 +490,7 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
 
 @rows_of("pg_rewrite")
 def pg_rewrite(ctx: VirtualContext) -> Iterator[Record]:
-    """The _RETURN rule of each view, and rules that users have made."""
+    """The _RETURN rule of each view, and the user-defined rules."""
     for relation, view in ctx.snapshot.queries():
         yield {
             "oid": rewrite_oid(relation.id),

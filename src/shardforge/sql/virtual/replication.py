@@ -55,7 +55,7 @@ def pg_publication_namespace(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_publication_tables")
 def pg_publication_tables(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each table that a subscriber of a publication has to have."""
+    """One row for each table that a subscriber of a publication must have."""
     shown = Definitions(reader_of(ctx))
     for found in publications(ctx.snapshot):
         for _, table, listed in tables_of(ctx.snapshot, found):
@@ -73,7 +73,7 @@ def pg_publication_tables(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_replication_slots")
 def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each slot. Positions count microseconds, and so does `safe_wal_size`."""
+    """One row for each slot. Positions and `safe_wal_size` are measured in microseconds."""
     users = {one.slot: one.process_id for one in ctx.sending()}
     databases = {database.id: database.name for database in ctx.snapshot.databases()}
     limit = ctx.live.now.replication.slot_keep_sec * 1_000_000
@@ -119,7 +119,7 @@ def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
         role = ctx.snapshot.role_named(session.user)
         known = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user or None}
         known["application_name"] = session.application_name
-        if session.state is None:  # the user may not watch it
+        if session.state is None:  # the user may not see its details
             yield known
             continue
         yield known | {
@@ -147,7 +147,7 @@ def subscriptions(ctx: VirtualContext) -> list[Subscription]:
 
 @rows_of("pg_subscription")
 def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each subscription of this database. Only superusers see the source, and nobody its password."""
+    """One row for each subscription of this database. Only superusers see the connection string, without password."""
     as_letter = ctx.snapshot.database.postgresql_version >= 16
     for found in subscriptions(ctx):
         yield {

@@ -1,7 +1,7 @@
 """pg_authid, pg_roles, pg_user, pg_shadow, pg_group, pg_auth_members.
 
-Only superusers can read pg_authid and pg_shadow, where passwords are, as SCRAM secrets: pg_dumpall and connection
-poolers need them.
+pg_authid and pg_shadow expose passwords as SCRAM secrets, which pg_dumpall and connection poolers need. Only superusers
+can read these two.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ HIDDEN = "********"
 
 
 def listed_roles(ctx: VirtualContext) -> list[Role]:
-    """The roles that the database's version of PostgreSQL could have."""
+    """All roles, except the predefined ones that the database's PostgreSQL version lacks."""
     return [role for role in ctx.snapshot.roles() if is_listed(ctx.snapshot, role.id)]
 
 
@@ -95,9 +95,9 @@ def pg_group(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_auth_members")
 def pg_auth_members(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for all grants of a role to a member. The oids count from 1, as nothing refers to these rows.
+    """One row per role and member, combining all grants. The oids count from 1, as nothing refers to these rows.
 
-    Version 15 does not list a membership that gives nothing, because its clients would take that for a full one.
+    Version 15 omits a membership that confers nothing, because its clients would mistake it for a full membership.
     """
     check_dump_of_roles(ctx)
     has_options = ctx.snapshot.database.postgresql_version >= OPTIONS_SINCE

@@ -1,7 +1,7 @@
-"""pg_stat_database, pg_stat_*_tables, pg_stat_*_indexes, pg_statio_* and pg_stat_wal: what all nodes have done.
+"""pg_stat_database, pg_stat_*_tables, pg_stat_*_indexes, pg_statio_* and pg_stat_wal, covering all nodes.
 
-A counter is 0 where ShardForge has nothing like the thing counted, and never NULL: exporters drop a row with a NULL.
-Caches work for a whole node, not for a table, so all that PostgreSQL counts in blocks is 0.
+A counter that has no equivalent in ShardForge is 0 and never NULL, because exporters drop rows that contain a NULL.
+Caches are per node rather than per table, so all block counters are 0.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def _counted_since(ctx: VirtualContext, reset_us: int) -> int:
 
 @rows_of("pg_stat_database")
 def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
-    """Sessions, transactions and rows of each database. The first row is PostgreSQL's for the shared catalogs."""
+    """The sessions, transactions and rows of each database. As in PostgreSQL, the first row is for shared catalogs."""
     connected, zeros = Counter(session.database for session in ctx.activity()), _zeros(ctx, "pg_stat_database")
     yield {**zeros, "datid": 0, "stats_reset": ctx.started_us}
     for database in ctx.snapshot.databases():
@@ -72,7 +72,7 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_database_conflicts")
 def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
-    """Queries that were cancelled for the sake of recovery: a replica never cancels one to apply its log."""
+    """Recovery conflicts. All counts are 0, because a replica never cancels a query to apply its log."""
     causes = ("tablespace", "lock", "snapshot", "bufferpin", "deadlock", "active_logicalslot")
     for database in ctx.snapshot.databases():
         yield {"datid": database.id, "datname": database.name, **{f"confl_{cause}": 0 for cause in causes}}
@@ -81,7 +81,7 @@ def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_user_tables")
 @rows_of("pg_stat_all_tables")
 def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
-    """Scans, changes and rows of each table. Old versions are removed by themselves, without VACUUM."""
+    """The scans, changes and rows of each table. Old versions are garbage-collected automatically, without VACUUM."""
     zeros = _zeros(ctx, "pg_stat_all_tables")
     for table in ctx.snapshot.tables():
         metrics = ctx.table_metrics(table)
@@ -136,7 +136,7 @@ def _indexes(ctx: VirtualContext) -> Iterator[tuple[Index, Record]]:
 @rows_of("pg_statio_user_tables")
 @rows_of("pg_statio_all_tables")
 def pg_statio_tables(ctx: VirtualContext) -> Iterator[Record]:
-    """The tables."""
+    """A row of zeros for each table."""
     zeros = _zeros(ctx, "pg_statio_all_tables")
     for table in ctx.snapshot.tables():
         yield {**zeros, "relid": table.id, "schemaname": schema_name(ctx, table.schema_id), "relname": table.name}
@@ -145,7 +145,7 @@ def pg_statio_tables(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_statio_user_indexes")
 @rows_of("pg_statio_all_indexes")
 def pg_statio_indexes(ctx: VirtualContext) -> Iterator[Record]:
-    """The indexes."""
+    """A row of zeros for each index."""
     for _, record in _indexes(ctx):
         yield {**record, "idx_blks_read": 0, "idx_blks_hit": 0}
 
@@ -153,20 +153,20 @@ def pg_statio_indexes(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_statio_user_sequences")
 @rows_of("pg_statio_all_sequences")
 def pg_statio_sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """The sequences."""
+    """A row of zeros for each sequence."""
     for sequence in ctx.snapshot.sequences():
         named = {"relid": sequence.id, "schemaname": schema_name(ctx, sequence.schema_id), "relname": sequence.name}
         yield {**named, "blks_read": 0, "blks_hit": 0}
 
 
 def _shared(ctx: VirtualContext, name: str) -> Record:
-    """The row of a view of the whole cluster, with 0 for each counter. pg_stat_reset_shared knows it by `name`."""
+    """The row of a cluster-wide view, with 0 for each counter. `name` is its pg_stat_reset_shared target."""
     return {**_zeros(ctx, f"pg_stat_{name}"), "stats_reset": _counted_since(ctx, ctx.reset_us(name))}
 
 
 @rows_of("pg_stat_wal")
 def pg_stat_wal(ctx: VirtualContext) -> Iterator[Record]:
-    """The Raft logs of all replicas. They have no images of pages, and no buffers that could fill up."""
+    """Totals over the Raft logs of all replicas. They have no full-page images, and no buffers that could fill up."""
     log = ctx.log_totals()
     yield {
         **_shared(ctx, "wal"),
@@ -204,7 +204,7 @@ def pg_stat_recovery_prefetch(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_subscription_stats")
 def pg_stat_subscription_stats(ctx: VirtualContext) -> Iterator[Record]:
-    """The failed attempts of each subscription. One worker copies and applies, so all count as errors of applying."""
+    """The failed attempts of each subscription. One worker both copies and applies, so all count as apply errors."""
     zeros = _zeros(ctx, "pg_stat_subscription_stats")
     for found in subscriptions(ctx):
         errors = ctx.subscription_errors(found.id)

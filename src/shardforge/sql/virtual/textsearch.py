@@ -1,4 +1,4 @@
-"""pg_ts_config, pg_ts_config_map, pg_ts_dict, pg_ts_parser, pg_ts_template: what text search has."""
+"""The text search catalogs: pg_ts_config, pg_ts_config_map, pg_ts_dict, pg_ts_parser and pg_ts_template."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def pg_ts_parser(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_ts_template")
 def pg_ts_template(ctx: VirtualContext) -> Iterator[Record]:
-    """Kinds of dictionaries that there are."""
+    """The available dictionary templates."""
     for name, oid in TEMPLATES.items():
         owner = ctx.snapshot.extensions.owner_of(oid)
         if owner is None and name == "unaccent":

@@ -1,4 +1,4 @@
-"""pg_type, pg_enum, pg_range, pg_collation: types, with the row types of tables and views, and enums."""
+"""pg_type, pg_enum, pg_range and pg_collation. pg_type includes the row types of tables and views."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _ANALYZERS: Final = {
 
 @cache
 def function_named(name: str) -> int:
-    """The oid of an internal function by its name; 0 for none."""
+    """The oid of an internal function by name, or 0 if there is none."""
     found = pgdata.procs_named(name, EVERY)
     return found[0].oid if found else 0
 
@@ -212,7 +212,7 @@ def _types_by_oid(extension: str) -> dict[int, Record]:
 
 
 def _below(oid: int) -> Record:
-    """The row of the type that a domain is made of; an enum's has what matters of int4's."""
+    """The pg_type row of a domain's base type. An enum borrows the relevant columns from int4."""
     found = _types_by_oid(pgdata.extension_of(oid))
     if oid in found:
         return found[oid]
@@ -222,7 +222,7 @@ def _below(oid: int) -> Record:
 
 
 def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
-    """The range type, its multirange type, and the arrays over both."""
+    """The range type, its multirange type, and the array types of both."""
     below = _below(found.subtype)
     for oid, built_in in ((found.id, oids.INT4RANGE), (found.id + 2, multirange_of(oids.INT4RANGE))):
         name = found.name if oid == found.id else found.multirange
@@ -238,7 +238,7 @@ def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
 
 
 def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str = "") -> Record:
-    """The array over a type of a descriptor, the first or another one."""
+    """The array type of a user-defined type. `oid` and `name` select another type of the same descriptor."""
     return {
         "oid": (oid or element.id) + 1,
         "typname": ctx.snapshot.user_types.array_name(element.schema_id, name or element.name),
@@ -262,7 +262,7 @@ def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str 
 
 @kept_rows_of_each("pg_enum", Divided.BY_TYPE)
 def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
-    """Labels in order. Where a float4 cannot tell their values apart, their order is their number in the row."""
+    """An enum's labels in order. If their sort values collide as float4, they are numbered consecutively instead."""
     if isinstance(enum, Enum):
         orders = [_float4(label.order) for label in enum.labels]
         if len(set(orders)) < len(orders):
@@ -283,7 +283,7 @@ def _float4(value: float) -> float:
 
 @kept_rows_of("pg_type")
 def pg_type(ctx: VirtualContext) -> Iterator[Record]:
-    """The types of PostgreSQL and of extensions, and the row types of the catalog's own tables."""
+    """The types of PostgreSQL and of extensions, and the row types of the system catalogs."""
     yield from _system_types()
     for table in all_tables(ctx.snapshot.database.postgresql_version).values():
         yield _row_type(table, array=False)
@@ -311,7 +311,7 @@ def information_domains(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of_each("pg_type", Divided.BY_TYPE)
 def user_types(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
-    """A type that a user has made, with its array type."""
+    """A user-defined type, with its array type."""
     if isinstance(found, Enum):
         yield from _enum_type(ctx, found)
     elif isinstance(found, Domain):
@@ -325,7 +325,7 @@ def user_types(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
 
 @rows_of("pg_range")
 def pg_range(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's range types, and those that users made."""
+    """The built-in and the user-defined range types."""
     for range_oid, subtype, multirange, collation, operator_class in _RANGES:
         name = type_by_oid(range_oid).name
         yield {
@@ -352,7 +352,7 @@ def pg_range(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def listed_collations(ctx: VirtualContext) -> Iterator[Collation]:
-    """The collations that the database's version of PostgreSQL could have."""
+    """All collations, except the built-in ones that the database's PostgreSQL version lacks."""
     version = ctx.snapshot.database.postgresql_version
     return (found for found in objects(ctx.snapshot, Collation) if NEWER.get(found.id, 0) <= version)
 
