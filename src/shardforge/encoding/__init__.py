@@ -1,4 +1,4 @@
-"""This package says how values become keys and stored texts. Every layer may use it.
+"""Encodes values as keys and as stored text. Every layer may use this package.
 
-`keys.py` is the only map of the key space. A change of any encoding here is a change of the data format.
+`keys.py` is the only definition of the key space. Changing any encoding here changes the data format.
 """

@@ -1,7 +1,8 @@
-"""To whom the bytes of a key count when sizes are told. The layout of keys is in `keys`. PURE.
+"""Attributes keys to the objects that they belong to, for size reporting. `keys` describes the key layout. PURE.
 
-An *account* is one index of one table, one kind of descriptors of one database, or everything with a shard key.
-The last is a single account, because only the types of a shard key tell where the table's number lies in a key.
+An *account* is the unit of attribution: one index of one table, one kind of descriptor in one database, or all data
+with a shard key. The last is a single account because the table number in such a key cannot be located without the
+shard key's types.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ _RANGE: Final = 0x72
 _COLOCATED: Final = 0x67
 _CATALOG: Final = meta_key("catalog")
 _BEFORE_DATABASE: Final = b"\x00\x00\x01"
-"""The end of the kind's name, and the tag of the integer that follows."""
+"""The terminator of the kind's name, and the tag of the integer that follows."""
 
 
 def account_of(key: bytes, at: int = 0) -> bytes:
-    """The account of the key that begins at an offset. A prefix of an index or of a catalog serves as well."""
+    """The account of the key that starts at offset `at`. An index prefix or a catalog prefix also works."""
     if len(key) <= at:
         return NOBODY
     kind = key[at]
@@ -38,7 +39,7 @@ def account_of(key: bytes, at: int = 0) -> bytes:
 
 
 def is_one_account(low: bytes, high: bytes) -> bool:
-    """Whether all keys from one to the other surely have the same account."""
+    """Whether all keys from `low` to `high` are guaranteed to have the same account."""
     kind = low[:1]
     if kind != high[:1] or account_of(low) != account_of(high):
         return False

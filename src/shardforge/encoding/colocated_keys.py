@@ -1,4 +1,4 @@
-"""The keys of tables with a shard key, made in compiled code. `keys` describes their bytes. PURE."""
+"""Encodes the keys of tables with a shard key, in compiled code. `keys` describes the format. PURE."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ class ColocatedKeys:
     def __init__(
         self, shard_oids: list[int], table_id: int, index_id: int, rest: list[int], encode: KeyEncoder
     ) -> None:
-        """`rest` has the places of the values behind the prefix, which `encode` takes."""
+        """`rest` holds the positions of the values that follow the prefix, which are passed to `encode`."""
         self._oids = shard_oids
         self._table_id = table_id
         self._index_id = index_id
         self._rest = rest
         self._encode = encode
         self._last: tuple[object, bytes] = None, b""
-        """The last shard key that was one integer, with its prefix. A transaction mostly stays with one."""
+        """The last single-integer shard key and its prefix, cached because a transaction usually uses only one."""
 
     def key(self, values: Sequence[Any], shard: Sequence[Any]) -> bytes:
         """The key of one entry."""
         only = shard[0]
-        is_integer = len(self._oids) == 1 and type(only) is int  # equal values of other types may have other keys
+        is_integer = len(self._oids) == 1 and type(only) is int  # equal values of other types may differ in keys
         last, prefix = self._last
         if not is_integer or only != last:
             prefix = colocated_prefix(shard, self._oids, self._table_id, self._index_id)

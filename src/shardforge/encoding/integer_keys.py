@@ -1,6 +1,6 @@
-"""The commonest keys: those whose columns are all ascending integers. `keys` describes their bytes. PURE.
+"""Fast encoding of the most common keys, whose columns are all ascending integers. See `keys` for the format. PURE.
 
-This module is written for mypyc, which makes a few machine instructions of each of librt's writes.
+This module is written for mypyc, which compiles each librt write to a few machine instructions.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from mypy_extensions import i64, u8
 
 @final
 class IntegerKeys:
-    """Encodes the keys behind one prefix."""
+    """Encodes keys that share one prefix."""
 
     def __init__(self, prefix: bytes, present: bytes, nulls: list[bytes]) -> None:
-        """`present` is the marker of a value, and `nulls` has each column's marker of NULL."""
+        """`present` is the not-NULL marker, and `nulls` holds each column's NULL marker."""
         self._prefix = prefix
         self._present = u8(present[0])
         self._nulls = nulls
@@ -35,5 +35,5 @@ class IntegerKeys:
             out.append(self._present)
             sign: i64 = len(out)
             write_i64_be(out, number)
-            out[sign] = out[sign] ^ 0x80  # so negative numbers come first
+            out[sign] = out[sign] ^ 0x80  # flip the sign bit, so that negative numbers sort first
         return out.getvalue()

@@ -1,4 +1,4 @@
-"""Texts, hstores and tsvectors as JSON, which rows, keys and types share. Long ones are written in pieces. PURE."""
+"""Formats text, hstore and tsvector values as JSON for rows, keys and types. Long values go in chunks. PURE."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def json_string(text: str) -> str:
 
 
 def pairs_text(pairs: Any) -> str:
-    """An hstore as JSON: rows store this text, and its order is that of the values."""
+    """An hstore as JSON. Rows store this text, and it sorts in the same order as the values."""
     texts: list[str] = []
     for part in parts(pairs):
         some = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]

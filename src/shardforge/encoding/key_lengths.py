@@ -1,4 +1,4 @@
-"""How long a key must be, judged by its first bytes and the columns of its index. PURE."""
+"""Computes a lower bound on a key's length from its first bytes and the columns of its index. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.encoding.keys import KeyColumn
 from shardforge.encoding.storedtypes import kind_of
 
 _HEADER_BYTES: Final = {b"r": 9, b"h": 11}
-"""Up to the end of the index's number."""
+"""The length of a key's header, through the index number."""
 _SHORTEST: Final = {**_HEADER_BYTES, b"g": 12}
 """A colocated key has at least a hash, a marker, and the numbers of its table and index."""
 _WIDTHS: Final = {
@@ -61,7 +61,7 @@ def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> 
 
 
 def _behind_terminator(start: bytes, at: int, zero: bytes) -> int:
-    """A text ends with two zero bytes. A zero byte inside it is followed by another byte."""
+    """The offset after a string. It ends with two zero bytes, and an embedded zero is followed by a nonzero byte."""
     while 0 <= (at := start.find(zero, at)) < len(start) - 1:
         at += 2
         if start[at - 1 : at] == zero:

@@ -1,4 +1,4 @@
-"""The key space: how values become ordered bytes, and where each kind of key lives.
+"""Defines the key space: the order-preserving encoding of values, and the layout of each kind of key.
 
     s...                                             system rows (meta shard)
     g <hash:2> <shard key> <table:4> <index:4> ...   tables with an explicit shard key
@@ -7,15 +7,17 @@
     h <bucket:2> ffffffff 00000000 <digest:32>       records of commit keys, spread by their digest
     h <bucket:2> ffffffff <database:4> ...           the journal of a database's published tables
 
-A column is a marker byte (null or not; markers alone place NULLs) and a payload whose byte order is
-PostgreSQL's value order; a descending payload is complemented. Rows hold all their columns, and an index
-entry's value is the row's key. Only index-only scans read values from keys (`storage.rows.key_columns`).
+A column is a marker byte, which alone determines where NULLs sort, and a payload whose byte order matches PostgreSQL's
+value order. A descending payload is complemented. Rows store all their columns, and an index entry's value is the row's
+key. Only index-only scans decode values from keys (`storage.rows.key_columns`).
 
-Invariants, held by property tests: key order is value order for each type, ascending and descending;
-equal values have equal keys (numeric 1.0 = 1.00, char(n) without trailing blanks, -0.0 = 0.0); no
-column encoding is a proper prefix of another of its type, hence no full key is one of another's.
-The bucket hash is FROZEN: data on disk is placed by it. It is canonical across the integer types and
-numeric. Source: PostgreSQL 15 comparison functions (array_cmp, interval_cmp, timetz_cmp, ...).
+Invariants, checked by property tests: key order equals value order for each type, ascending and descending. Equal
+values have equal keys (numeric 1.0 = 1.00, char(n) without trailing blanks, -0.0 = 0.0). No column encoding is a proper
+prefix of another of its type, so no full key is a prefix of another.
+
+The bucket hash is FROZEN, because it determines where stored data lives. Equal values of the integer types and numeric
+have the same hash. Source: PostgreSQL 15 comparison functions (array_cmp, interval_cmp, timetz_cmp, ...).
+
 PURE.
 """
 
@@ -51,7 +53,7 @@ BUCKETS: Final = 64
 NO_TABLE: Final = 0xFFFF_FFFF
 """No table has this id."""
 
-# Markers. The terminator of an array is below every marker, so a shorter array comes first.
+# Markers. An array's terminator sorts below every marker, so a shorter array comes first.
 _END: Final = b"\x00"
 _NULL_FIRST: Final = b"\x01"
 _VALUE: Final = b"\x02"
@@ -79,7 +81,7 @@ def _int(value: int) -> bytes:
 
 
 def _unsigned(value: int) -> bytes:
-    """As `_int` while that has room; larger numbers follow behind its last key."""
+    """As `_int` for values that fit. Larger values sort after the highest such key."""
     return _int(value) if value < _BIAS - 1 else b"\xff" * 8 + _pack_u64(value)
 
 
@@ -95,7 +97,7 @@ _NUMERIC_ZERO: Final = b"\x03"
 
 
 def _numeric(value: Decimal) -> bytes:
-    """Class byte, exponent of the leading digit, digits as nibbles 1..10 ended by a zero byte."""
+    """A class byte, the exponent of the leading digit, and the digits as nibbles 1..10, ended by a zero byte."""
     sign, digits, exponent = value.as_tuple()
     if not isinstance(exponent, int):
         return b"\x06" if exponent == "n" else b"\x01" if sign else b"\x05"
@@ -109,7 +111,7 @@ def _numeric(value: Decimal) -> bytes:
 
 
 def bytea_payload(value: bytes) -> bytes:
-    """Zero bytes escaped, so that the terminator is below every continuation."""
+    """Escape zero bytes and add a terminator, which therefore sorts below every continuation."""
     if len(value) > PIECE:
         return sliced.joined([*[_escaped(piece) for piece in sliced.slices(value, PIECE)], b"\x00\x00"])
     return _escaped(value) + b"\x00\x00"
@@ -138,7 +140,7 @@ def _tsvector(value: object) -> bytes:
 
 
 def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
-    """`head + b"".join(items)`, yielding now and then."""
+    """`head + b"".join(items)`, with periodic yield points."""
     pieces = [head]
     if count <= ROWS:
         pieces.extend(items)
@@ -149,7 +151,7 @@ def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
 
 
 def _json_part(tree: Any) -> bytes:
-    """Null, strings, numbers, booleans, arrays, objects; sizes before contents."""
+    """Encode JSON in the order null, strings, numbers, booleans, arrays, objects. Sizes precede contents."""
     if tree is None:
         return b"\x01"
     if isinstance(tree, str):
@@ -162,7 +164,7 @@ def _json_part(tree: Any) -> bytes:
 
 
 def _json_container(tree: Any) -> bytes:
-    """Its type stays Any: compiled code would read a long object's length from the dictionary that it derives from."""
+    """`tree` must stay Any, or compiled code would read a large object's length from its dict base class."""
     yield_point()
     count = len(tree)
     if hasattr(tree, "items"):
@@ -175,7 +177,7 @@ def _json_member(member: tuple[str, Any]) -> bytes:
 
 
 def _jsonb(value: Any) -> bytes:
-    """PostgreSQL puts an empty array below everything else, but only as a whole value."""
+    """PostgreSQL sorts an empty array below everything else, but only at the top level."""
     tree = value.value
     return b"\x00" if isinstance(tree, list) and not tree else _json_part(tree)
 
@@ -227,15 +229,15 @@ _PAYLOADS: Final[dict[str, Encode]] = {
 }
 
 
-# Shapes have no order in SQL, and no place in a btree. Other indexes keep them by a class of widths, and in it by their
-# left edges. So of each class, all that reach a place begin no farther to its left than the greatest width.
+# Shapes have no SQL order, so a btree cannot index them. Other indexes sort them by width class, then by left edge.
+# Within a class, a shape that reaches a point starts at most the class's maximum width to the left of it.
 
 _WIDTHS: Final = tuple([8.0**power for power in range(-8, 12)])
-"""The greatest widths of the classes between points and what is wider than all."""
+"""The maximum widths of the classes, excluding the first (points) and the last (unbounded)."""
 
 
 class LeftEdge(NamedTuple):
-    """Instead of a shape: the beginning of the keys of all in a class of widths whose left edge is there."""
+    """A search bound used instead of a shape: the key prefix of all shapes in a width class with this left edge."""
 
     width_class: int
     x: float
@@ -269,7 +271,7 @@ def _cube(cube: Any) -> tuple[float, float, bytes]:
     if not cube[0]:
         raise unsupported("an index over a cube without dimensions")
     limits = [sorted(pair) for pair in zip(cube[0], cube[-1], strict=True)]
-    # The number of dimensions comes first, so that no cube's key is the beginning of another's.
+    # The number of dimensions comes first, so that no cube's key is a prefix of another's.
     return limits[0][0], limits[0][1], bytes((len(limits),)) + _floats(*chain.from_iterable(limits))
 
 
@@ -280,7 +282,7 @@ _SHAPES: Final[dict[str, Callable[[Any], tuple[float, float, bytes]]]] = {
     "polygon": _polygon,
     "cube": _cube,
 }
-"""Shape -> (its left edge, its right edge, what tells it from others)."""
+"""Shape -> (left edge, right edge, bytes that distinguish it from other shapes)."""
 
 
 def _shape(parts_of: Callable[[Any], tuple[float, float, bytes]], shape: Any) -> bytes:
@@ -298,13 +300,13 @@ def _width_class(left: float, right: float) -> int:
 
 
 def width_classes(oid: int) -> tuple[float, ...]:
-    """The greatest width of each class in which an index keeps values of the type: points are in the first."""
+    """The maximum width of each class in which an index stores values of the type. Points are in the first."""
     kind = kind_of(oid)
     return (0.0, *_WIDTHS, math.inf) if kind in _SHAPES and kind != "point" else (0.0,)
 
 
 def _array(element: Encode, value: Any) -> bytes:
-    """Elements, then their number (by the terminator), dimensions and bounds: array_cmp's order."""
+    """Encode in array_cmp's order: elements, then their count (via the terminator), dimensions and bounds."""
     marked = map(partial(_element, element), value.elements)
     parts = [_all(b"", len(value.elements), marked), _END, bytes((len(value.dims),))]
     parts.extend(_pack_u32(size) for size in value.dims)
@@ -336,7 +338,7 @@ def _field_columns(types: tuple[int, ...]) -> tuple[Encode, ...]:
 
 
 def _record(value: Any) -> bytes:
-    """Field by field, NULL last: record_cmp's order. The value tells the types of its fields."""
+    """Encode in record_cmp's order: field by field, NULLs last. The value carries its field types."""
     return b"".join([encode(item) for encode, item in zip(_field_columns(value.types), value, strict=True)])
 
 
@@ -362,15 +364,14 @@ def _payload(oid: int) -> Encode:
 
 
 def can_be_key(oid: int) -> bool:
-    """Whether all values of the type have an order that keys can carry. That of a composite type depends on its
-    fields."""
+    """Whether all values of the type have an ordered key encoding. For a composite type, that depends on its fields."""
     oid = element_of(oid) or oid
     oid = range_of(oid) or oid
     return kind_of(subtype_of(oid) or oid) in _PAYLOADS
 
 
 def is_shape(oid: int) -> bool:
-    """Whether the type has no order, and indexes keep its values by where they are."""
+    """Whether the type is a shape, which has no order and is indexed by position."""
     return kind_of(oid) in _SHAPES
 
 
@@ -402,7 +403,7 @@ def _complement(payload: bytes) -> bytes:
 
 
 def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder:
-    """A function from the columns' values, in order, to `prefix` and their key bytes.
+    """Build a function that encodes the columns' values, in order, as `prefix` plus their key bytes.
 
     Raises: QueryError 0A000 for a type without a key order (json).
     """
@@ -420,13 +421,13 @@ def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder
 
 # ---- hashing (frozen) ----------------------------------------------------------------------------
 
-_SPREAD: Final = 0x9E37_79B1  # the golden ratio in 32 bits: makes the linear CRC's top bits mix
+_SPREAD: Final = 0x9E37_79B1  # the golden ratio in 32 bits, to mix the top bits of the linear CRC
 _INT64_MIN: Final = Decimal(-(1 << 63))
 _INT64_MAX: Final = Decimal((1 << 63) - 1)
 
 
 def hash16_of_input(encoded: bytes) -> int:
-    """The 16-bit hash of what `hash_input` has made."""
+    """The 16-bit hash of the output of `hash_input`."""
     return ((zlib.crc32(encoded) * _SPREAD) & 0xFFFF_FFFF) >> 16
 
 
@@ -477,10 +478,10 @@ def bucket_of(values: Sequence[Any], oids: Sequence[int]) -> int:
 
 
 def meta_key(*parts: str | int) -> bytes:
-    """The system key, or the prefix of system keys, made of `parts`.
+    """The system key, or system key prefix, that consists of `parts`.
 
-    Keys that begin with the same part must agree in the number and kinds of their parts; then no
-    full key is a prefix of another. Integers sort as such, and before strings.
+    Keys with the same first part must have the same number and types of parts, so that no full key is a prefix of
+    another. Integers sort numerically, and before strings.
     """
     return b"s" + b"".join(
         [_pack_tagged(1, part + _BIAS) if isinstance(part, int) else b"\x02" + _text(part) for part in parts]
@@ -506,9 +507,9 @@ def _integer_prefix(value: int, oid: int, table_id: int, index_id: int) -> bytes
 
 
 def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
-    """Prefix of everything, of all tables, that lives with one shard-key value.
+    """Prefix of all data, across tables, that has one shard key value.
 
-    Equal values of different integer types (and numeric) give the same prefix, so that tables meet.
+    Equal values of different integer types (and numeric) give the same prefix, so that their tables are colocated.
     """
     canonical = _kept_hash_input(tuple(oids))(shard_key)
     return b"g" + hash16_of_input(canonical).to_bytes(2, "big") + canonical
@@ -525,7 +526,7 @@ def journal_prefix(bucket: int, database: int) -> bytes:
 
 
 def commit_key_record(*parts: str) -> bytes:
-    """Where the record of a commit key lives: a function of the key and of whose it is, and nothing else."""
+    """The storage key of a commit key's record. It depends only on the commit key and its owner."""
     digest = hashlib.sha256(b"".join([_text(part) for part in parts])).digest()
     return commit_key_prefix(digest[0] >> 2) + digest
 
@@ -547,17 +548,17 @@ def bucket_prefixes(table_id: int, index_id: int) -> tuple[bytes, ...]:
 
 
 def _in_bucket(prefixes: Sequence[bytes], key: bytes, bucket: int) -> bytes:
-    """The key behind the prefix of a bucket. Bucket -1 stands for the one that the key's own bytes hash to."""
+    """Prepend a bucket's prefix to a key. Bucket -1 means the bucket that the key's own bytes hash to."""
     return prefixes[bucket if bucket >= 0 else (zlib.crc32(key) * _SPREAD & 0xFFFF_FFFF) >> 26] + key
 
 
 def hashed_key_encoder(
     columns: Sequence[KeyColumn], table_id: int, index_id: int, hashed: int | None = None
 ) -> KeyEncoder:
-    """Full keys of a hash-sharded table's index: bucket of the first `hashed` columns, then all.
+    """Build an encoder for the full keys of a hash-sharded index: the bucket, then all columns.
 
-    `hashed` is the number of columns that place the entry (default all); further columns, such as
-    the primary key behind a non-unique index's columns, order entries inside the bucket.
+    The first `hashed` columns (by default all) determine the bucket. Further columns, such as the primary key after a
+    non-unique index's columns, only order entries within the bucket.
     """
     count = len(columns) if hashed is None else hashed
     prefixes = bucket_prefixes(table_id, index_id)
@@ -572,12 +573,12 @@ def hashed_key_encoder(
 
 
 def bucket_boundary(bucket: int) -> bytes:
-    """The smallest key of a hash bucket; where initial shards meet."""
+    """The smallest key of a hash bucket. Initial shard boundaries are such keys."""
     return b"h" + bucket.to_bytes(2, "big")
 
 
 def colocated_boundary(hash16: int) -> bytes:
-    """The smallest key of a shard-key hash; where shards of shard-key tables meet."""
+    """The smallest key with a given shard key hash. Shard boundaries of colocated tables are such keys."""
     return b"g" + hash16.to_bytes(2, "big")
 
 
@@ -587,7 +588,7 @@ def is_colocated(key: bytes) -> bool:
 
 
 def without_values(key: bytes) -> bytes:
-    """The beginning of a key that tells nothing of its row: its kind, and its hash or its table and index."""
+    """The prefix of a key that reveals no column values: its kind, and its hash or its table and index."""
     return key[: {b"g": 3, b"h": 11, b"r": 9}.get(key[:1], 1)]
 
 

@@ -1,8 +1,9 @@
-"""Classes of characters and their cases, as PostgreSQL 15 has them under C.UTF-8.
+"""Defines character classes and case mappings as in PostgreSQL 15 under C.UTF-8.
 
-They come from a table of Unicode 14 (`letters.tsv`, written by `scripts/tables/letters.sql`), and not from the
-interpreter: keys and index entries depend on them, so every node must have the same. Digits are ASCII's; the digits of
-other scripts count as letters.
+They come from a Unicode 14 table (`letters.tsv`, written by `scripts/tables/letters.sql`) rather than from the Python
+interpreter, because keys and index entries depend on them and must be the same on every node. Only ASCII digits are
+digits. The digits of other scripts count as letters.
+
 Source: PostgreSQL 15, src/backend/regex/regc_pg_locale.c.
 """
 
@@ -22,11 +23,11 @@ type Ranges = tuple[tuple[int, int], ...]
 """A set of characters: the first and last code point of each run, in order."""
 
 BLANKS: Final = " \t\n\r\v\f"
-"""White space in SQL and in the texts of values. Python's `strip`, `split` and `\\s` take many more characters."""
+"""Whitespace in SQL and in the text form of values. Python's `strip`, `split` and `\\s` accept many more."""
 WIDE_BLANKS: Final = (
     BLANKS + "\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u2009\u200a\u2028\u2029\u205f\u3000"
 )
-"""The class `space`, which text search and regular expressions go by. It has no blank that forbids a line break."""
+"""The class `space`, as used by text search and regular expressions. It excludes non-breaking spaces."""
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _ASCII_UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
 
@@ -37,7 +38,7 @@ CLASSES: Final = frozenset(
     | {"word", "xdigit"}
 )
 NEWER: Final = "\uffff"
-"""A noncharacter, which stands for the characters of later versions of Unicode."""
+"""A noncharacter that represents any character from a later Unicode version."""
 _DOTTED_I: Final = "\u0130"
 
 
@@ -55,7 +56,7 @@ def _table() -> dict[str, Ranges]:
 
 
 def union(runs: Iterable[tuple[int, int]]) -> Ranges:
-    """Runs in any order as a set."""
+    """Sort and merge runs into a set."""
     merged: list[tuple[int, int]] = []
     for low, high in sorted(runs):
         if merged and low <= merged[-1][1] + 1:
@@ -94,7 +95,7 @@ def members_of(name: str) -> Ranges:
 
 
 def spelled(code: int) -> str:
-    """A character as `re`, `regex` and RE2 all read it, inside brackets and outside."""
+    """Escape a character so that `re`, `regex` and RE2 all accept it, inside and outside brackets."""
     char = chr(code)
     return char if code > 0x7F or char.isalnum() else f"\\x{code:02x}"
 
@@ -112,7 +113,7 @@ def bracketed(members: Ranges) -> str:
 
 @cache
 def runs_of(name: str) -> re.Pattern[str]:
-    """Finds the runs of characters of a class."""
+    """A pattern that matches runs of characters of a class."""
     return re.compile(bracketed(members_of(name)) + "+")
 
 
@@ -120,7 +121,7 @@ def runs_of(name: str) -> re.Pattern[str]:
 
 
 def case_pairs() -> Ranges:
-    """Each character that has another case, with that one."""
+    """Each character that has a case mapping, paired with the mapped character."""
     return _table()["to lower"] + _table()["to upper"]
 
 
@@ -150,12 +151,12 @@ def upper(text: str) -> str:
 
 
 def within_ascii(text: str, other: str) -> str:
-    """A text with `other` in place of each character beyond ASCII."""
+    """Replace each non-ASCII character by `other`."""
     return text if text.isascii() else sliced.changed(text, lambda piece: re.sub(r"[^\0-\x7f]", other, piece))
 
 
 def ascii_lower(text: str) -> str:
-    """Lower case where only ASCII's letters have a case: in names, keywords and units, and under COLLATE "C"."""
+    """Lower-case only ASCII letters, as for names, keywords and units, and under COLLATE "C"."""
     if len(text) > sliced.STRETCH:
         return sliced.changed(text, ascii_lower)
     return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)
@@ -169,7 +170,7 @@ def ascii_upper(text: str) -> str:
 
 
 def lower_keeping_dotted_i(text: str) -> str:
-    """Lower case as releases up to 0.6.0 had it in keys of citext, trigrams and lexemes. FROZEN: it keeps U+0130."""
+    """Lower case as in the citext, trigram and lexeme keys of releases up to 0.6.0. FROZEN: it keeps U+0130."""
     if len(text) > sliced.STRETCH:
         return sliced.changed(text, lower_keeping_dotted_i)
     return text.lower() if text.isascii() else text.translate(_translation("to lower", _DOTTED_I))
@@ -180,18 +181,18 @@ def lower_keeping_dotted_i(text: str) -> str:
 
 @cache
 def _unassigned() -> re.Pattern[str]:
-    """Finds the runs of characters that Unicode 14 does not have."""
+    """A pattern that matches runs of characters that are unassigned in Unicode 14."""
     known = union(members_of("print") + members_of("cntrl") + members_of("space"))
     return re.compile(f"[^{bracketed(known)[1:-1]}]+")
 
 
 def are_assigned(text: str) -> bool:
-    """Whether Unicode 14 has all characters of a text."""
+    """Whether all characters of a text are assigned in Unicode 14."""
     return text.isascii() or not any(map(_unassigned().search, sliced.slices(text, 1000)))
 
 
 def without_newer(text: str) -> str:
-    """The text with `NEWER` for each character of a later Unicode, so that `\\w` is the same on every node."""
+    """Replace characters from later Unicode versions by `NEWER`, so that `\\w` matches the same on every node."""
     if text.isascii():
         return text
     return sliced.changed(text, lambda piece: _unassigned().sub(lambda run: NEWER * len(run[0]), piece))

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 
 class Keys(NamedTuple):
-    """The keys of one password and salt. A server stores only the hash of the client's."""
+    """The keys for one password and salt. A server stores only the hash of the client key."""
 
     client: bytes
     server: bytes
@@ -29,10 +29,10 @@ def keys_of(password: str, salt: bytes, iterations: int) -> Keys:
 
 
 def _prepared(password: str) -> bytes:
-    """The password as it is hashed. One that SASLprep refuses counts as it is, as for libpq and PostgreSQL."""
+    """Apply SASLprep to a password. If SASLprep rejects it, use it unchanged, as libpq and PostgreSQL do."""
     if password.isascii():
         return password.encode()
-    from scramp import ScramException  # most commands need not load it
+    from scramp import ScramException  # imported lazily, as most commands do not need it
     from scramp.utils import saslprep
 
     try:

@@ -1,4 +1,4 @@
-"""Which types can be stored, and what they are made of: by their oids alone, so that storage needs no catalog. PURE."""
+"""Describes the storable types and their structure by oid alone, so that storage needs no catalog. PURE."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 DOTTED_CITEXT: Final = 9978
 DOTTED_CITEXT_ARRAY: Final = 9979
-"""These stand for citext and its array in keys of releases up to 0.6.0, which keep U+0130. No value has these types."""
+"""Pseudo-types for citext and its array in keys of releases up to 0.6.0, which keep U+0130. No value has them."""
 
 KIND_OF: Final[dict[int, str]] = {
     16: "bool",
@@ -181,22 +181,26 @@ _RANGE_OF: Final = {4451: 3904, 4532: 3906, 4533: 3908, 4534: 3910, 4535: 3912, 
 _MULTIRANGE_OF: Final = {ranges: multirange for multirange, ranges in _RANGE_OF.items()}
 
 ENUM_OIDS: Final = range(1 << 30, 1 << 31)
-"""Types with these oids are enums (even) and the arrays over them (odd, one more than their element): what a type is
-follows from its oid, and only its name and labels from a catalog. No other type has such an oid."""
+"""The oids of enums (even) and of their array types (odd, one more than the element type).
+
+No other type has such an oid, so the kind of type follows from the oid. Only its name and labels need a catalog.
+"""
 
 COMPOSITE_OIDS: Final = range(1 << 28, 1 << 29)
-"""Types with these oids are composite types (even) and the arrays over them (odd). A value says which fields it has."""
+"""The oids of composite types (even) and of their array types (odd). A value carries its own field types."""
 
 ROW_OIDS: Final = range(1 << 27, 1 << 28)
-"""Types with these oids are the row types of tables and views (even) and the arrays over them (odd)."""
+"""The oids of the row types of tables and views (even) and of their array types (odd)."""
 
 RECORD_OIDS: Final = range(ROW_OIDS.start, COMPOSITE_OIDS.stop)
-"""Both of these. Their values are stored alike."""
+"""The union of ROW_OIDS and COMPOSITE_OIDS, whose values are stored in the same way."""
 
 RANGE_OIDS: Final = range(1 << 31, 1 << 32)
-"""Types with these oids are range types that users have made, and what belongs to them. From the highest bit on: a one,
-the type of the bounds by its place in `_BOUNDS` (6 bits), a number (23 bits), and which of four types it is (2 bits):
-the range, the array over it, the multirange, or the array over that."""
+"""The oids of user-defined range types and their related types.
+
+From the highest bit down: a one, the subtype's index in `_BOUNDS` (6 bits), a serial number (23 bits), and the variant
+(2 bits): the range, its array, the multirange, or the multirange's array.
+"""
 _BOUNDS: Final = tuple(
     map(
         int,
@@ -204,18 +208,18 @@ _BOUNDS: Final = tuple(
         " 3802 5069 14000".split(),
     )
 )
-"""FROZEN: the types that such ranges can be over. New ones come at the end."""
+"""FROZEN: the subtypes that user-defined ranges support. Append new ones at the end."""
 
 
 def range_type_oid(subtype: int, number: int) -> int:
-    """The oid of a user's range type over a type, 0 for a type that there can be none over."""
+    """The oid for a user-defined range type over `subtype`, or 0 if that subtype is unsupported."""
     if subtype not in _BOUNDS:
         return 0
     return RANGE_OIDS.start | _BOUNDS.index(subtype) << 25 | (number % (1 << 23)) << 2
 
 
 def kind_of(oid: int) -> str:
-    """How values of the type are stored, "" for a type that is not. An enum's value is its place in its order."""
+    """The storage kind of a type, or "" if it has none. An enum value is stored as its sort position."""
     return KIND_OF.get(oid) or ("enum" if oid in ENUM_OIDS and oid % 2 == 0 else "")
 
 
@@ -227,12 +231,12 @@ def element_of(oid: int) -> int:
 
 
 def with_dotted_i(oid: int) -> int:
-    """The type that stands for a type in keys of releases up to 0.6.0."""
+    """The type that replaces `oid` in keys of releases up to 0.6.0."""
     return DOTTED_CITEXT if oid == 14000 else DOTTED_CITEXT_ARRAY if ELEMENT_OF.get(oid) == 14000 else oid
 
 
 def is_composite(oid: int) -> bool:
-    """Whether it is a composite type that users have made, or the row type of one of their tables or views."""
+    """Whether the oid is a user-defined composite type, or the row type of a user table or view."""
     return oid in RECORD_OIDS and oid % 2 == 0
 
 
@@ -252,5 +256,5 @@ def range_of(oid: int) -> int:
 
 
 def multirange_of(oid: int) -> int:
-    """The multirange type over a range type."""
+    """The multirange type of a range type."""
     return oid + 2 if oid in RANGE_OIDS else _MULTIRANGE_OF[oid]

@@ -1,7 +1,7 @@
-"""The keys of an inverted index, made for all terms of a row at once. `keys` describes their bytes. PURE.
+"""Encodes the keys of an inverted index, for all terms of a row at once. `keys` describes the format. PURE.
 
-An entry's key has the number of the indexed column, the term, and the row's primary key.
-A row may have hundreds of entries, which differ only in the term. So all else is encoded once for the row.
+An entry's key consists of the indexed column's number, the term, and the row's primary key. A row may have hundreds of
+entries that differ only in the term, so everything else is encoded once per row.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class TermKeys:
     """Encodes the entries of one column of an inverted index."""
 
     def __init__(self, prefixes: Sequence[bytes], number: int) -> None:
-        """`prefixes` has the one prefix of an index that is sharded by ranges, or else the prefix of each bucket."""
+        """`prefixes` holds the single prefix of a range-sharded index, or else the prefix of each bucket."""
         self._prefixes = list(prefixes)
         without_term = key_encoder([(_INT2, False, False), (_BYTEA, False, False)])((number, b""))
         self._before_term = without_term.removesuffix(bytea_payload(b""))
