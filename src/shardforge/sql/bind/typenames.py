@@ -120,7 +120,7 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
     if oid:
         shared.use_schema(names)
         return oid, name
-    if schema is not None and catalog is not None and catalog.schema_by_name(schema) is None:
+    if schema is not None and catalog is not None and not catalog.has_schema(schema, shared.env.search_path):
         raise shared.error(f'schema "{schema}" does not exist', "3F000", location)
     shown = ".".join(names)
     raise shared.error(f'type "{shown}" does not exist', "42704", location)

@@ -86,6 +86,17 @@ KIND_OF: Final[dict[type, str]] = {
 }
 
 
+def unsupported_for(relation: Relation) -> str:
+    """PostgreSQL's detail for an operation that this kind of relation does not support."""
+    if isinstance(relation, Table):
+        kinds = "tables" if relation.query is None else "materialized views"
+    else:
+        kinds = {View: "views", SequenceDescriptor: "sequences", IndexRelation: "indexes"}.get(
+            type(relation), "system tables"
+        )
+    return f"This operation is not supported for {kinds}."
+
+
 class Change(NamedTuple):
     """An object's new descriptor, or None if it was dropped. `kind` is a value of KIND_OF."""
 

@@ -521,6 +521,10 @@ class CatalogSnapshot:
         """Look up a schema by name."""
         return self._schema_names.get(name)
 
+    def has_schema(self, name: str, search_path: Sequence[str]) -> bool:
+        """Whether a schema exists. pg_temp means the session's temporary schema."""
+        return self.schema_by_name(real_schema_name(name, search_path)) is not None
+
     def schema_for_lookup(self, name: str, search_path: Sequence[str] = ()) -> Schema:
         """Look up a schema by name. pg_temp means the session's temporary schema. Raises: 3F000."""
         schema = self.schema_by_name(real_schema_name(name, search_path))

@@ -47,6 +47,7 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.bind.walk import columns_of, references
 from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.pgdata import procs_named
 from shardforge.sql.types import oids
 
@@ -240,8 +241,7 @@ def _target(scope: Scope, node: Node, clauses: list[Node]) -> ChangeTarget:
     """What all clauses change. Raises: 0A000, 55000."""
     found = lookup_relation(scope, node)
     if not isinstance(found, Table | View) or (isinstance(found, Table) and found.query is not None):
-        kinds = {"Table": "materialized views", "Sequence": "sequences"}
-        detail = f"This operation is not supported for {kinds.get(type(found).__name__, 'system catalogs')}."
+        detail = unsupported_for(found)
         raise scope.shared.error(
             f'cannot execute MERGE on relation "{found.name}"', "0A000", node.get("location", 0), detail=detail
         )

@@ -107,7 +107,7 @@ def find_operator(
 ) -> pgdata.OperatorRow:
     """The operator for operands of these types, which may have domains. Raises 42883, 42725 or 0A000."""
     names_schema = len(names) > 1 and names[0] != "pg_catalog" and not scope.shared.definition.is_fixed
-    if names_schema and scope.shared.catalog.schema_by_name(names[0]) is None:
+    if names_schema and not scope.shared.catalog.has_schema(names[0], scope.shared.env.search_path):
         raise scope.shared.error(f'schema "{names[0]}" does not exist', "3F000", location)
     found = _resolve(scope, names, left, right, is_implied=is_implied)
     if isinstance(found, pgdata.OperatorRow):

@@ -22,6 +22,7 @@ from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.privileges import access_of
+from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.catalog.typenames import catalog_row_type
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.parse import parse_type_name
@@ -119,7 +120,11 @@ def _type(shared: Shared, text: str) -> int:
 def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
     """The functions that a name may mean: of the first schema in the path that has some."""
     catalog: Any = shared.catalog  # stored text is also read without one
-    path = [parts[-2]] if len(parts) > 1 else ["pg_catalog", *shared.env.search_path]
+    path = (
+        [real_schema_name(parts[-2], shared.env.search_path)]
+        if len(parts) > 1
+        else ["pg_catalog", *shared.env.search_path]
+    )
     if len(parts) > 1:
         _check_schema(shared, parts[-2])
         require_usage(shared, parts)
@@ -178,7 +183,7 @@ def _procedure(shared: Shared, text: str) -> int:
 
 def _check_schema(shared: Shared, name: str) -> None:
     catalog: Any = shared.catalog
-    if name != "pg_catalog" and catalog is not None and catalog.schema_by_name(name) is None:
+    if name != "pg_catalog" and catalog is not None and not catalog.has_schema(name, shared.env.search_path):
         raise QueryError(f'schema "{name}" does not exist', "3F000")
 
 

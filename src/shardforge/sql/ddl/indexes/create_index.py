@@ -19,7 +19,7 @@ from shardforge.sql.catalog.collations import collatable, is_nondeterministic, o
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.indexes import NEAREST, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
 from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, type_taken
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -64,11 +64,7 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     """Lock the table in `mode` and return (table with the new index, index). None if IF NOT EXISTS skips it."""
     found = find(ddl, node["relation"])
     if isinstance(found, View):
-        raise QueryError(
-            f'cannot create index on relation "{found.name}"',
-            "42809",
-            detail="This operation is not supported for views.",
-        )
+        raise QueryError(f'cannot create index on relation "{found.name}"', "42809", detail=unsupported_for(found))
     table = find_table(ddl, node["relation"])
     table = await ddl.lock(table, mode)
     await refuse_in_use(ddl, table, "CREATE INDEX", with_partitions=True)

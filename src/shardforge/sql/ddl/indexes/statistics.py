@@ -17,6 +17,7 @@ from shardforge.encoding.keys import can_be_key
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -77,11 +78,8 @@ async def _table(ddl: Ddl, node: Node) -> Table:
     if found is None:
         raise missing(ddl, node)
     if not isinstance(found, Table):
-        kind = type(found).__name__.lower()
         raise QueryError(
-            f'cannot define statistics for relation "{found.name}"',
-            "42809",
-            detail=f"This operation is not supported for {kind.replace('index', 'indexe')}s.",
+            f'cannot define statistics for relation "{found.name}"', "42809", detail=unsupported_for(found)
         )
     if found.temporary_session:
         raise unsupported("CREATE STATISTICS for a temporary table")

@@ -14,8 +14,7 @@ from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.catalog.descriptors import Schema, Table
-from shardforge.sql.catalog.kinds import Relation
-from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.kinds import Relation, unsupported_for
 from shardforge.sql.catalog.replication.descriptors import ACTIONS, Publication, PublishedSchema, PublishedTable
 from shardforge.sql.catalog.replication.publishing import is_publishable
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
@@ -157,22 +156,16 @@ def _table(ddl: Ddl, node: Node) -> Table:
     if found is None:
         raise missing(ddl, node)
     if not isinstance(found, Table) or not is_publishable(found):
-        detail = f"This operation is not supported for {_kind_of(found)}."
+        detail = _why_unpublishable(found)
         raise QueryError(f'cannot add relation "{found.name}" to publication', "22023", detail=detail)
     return found
 
 
-def _kind_of(found: Relation) -> str:
-    if not isinstance(found, Table):
-        kind = type(found).__name__
-        return (
-            "system tables"
-            if isinstance(found, VirtualTable)
-            else {"IndexRelation": "indexes"}.get(kind, f"{kind.lower()}s")
-        )
-    if found.query is not None:
-        return "materialized views"
-    return "temporary tables" if found.temporary_session else "unlogged tables" if found.unlogged else "system tables"
+def _why_unpublishable(found: Relation) -> str:
+    if not isinstance(found, Table) or found.query is not None:
+        return unsupported_for(found)
+    kind = "temporary" if found.temporary_session else "unlogged" if found.unlogged else "system"
+    return f"This operation is not supported for {kind} tables."
 
 
 # ---- adding and dropping -------------------------------------------------------------------------

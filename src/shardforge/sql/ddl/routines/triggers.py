@@ -17,7 +17,7 @@ from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
 from shardforge.sql.catalog.expressions.places import Place
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
@@ -46,12 +46,7 @@ def _relation(ddl: Ddl, node: Node) -> Table | View:
     if isinstance(found, VirtualTable):
         raise system_catalog(found)
     if not isinstance(found, (Table, View)) or (isinstance(found, Table) and found.query is not None):
-        kind = "indexes" if isinstance(found, IndexRelation) else "sequences"
-        raise QueryError(
-            f'relation "{found.name}" cannot have triggers',
-            "42809",
-            detail=f"This operation is not supported for {'materialized views' if isinstance(found, Table) else kind}.",
-        )
+        raise QueryError(f'relation "{found.name}" cannot have triggers', "42809", detail=unsupported_for(found))
     return found
 
 

@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.alter_object import find_altered
 from shardforge.sql.ddl.backfill.by_rows import has_rows
@@ -317,7 +317,7 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
             raise QueryError(
                 f'ALTER action {_action(subtype)} cannot be performed on relation "{found.name}"',
                 "42809",
-                detail=f"This operation is not supported for {type(found).__name__.lower()}s.",
+                detail=unsupported_for(found),
             )
 
 

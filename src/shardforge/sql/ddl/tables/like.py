@@ -13,6 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, View
 from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, range_name, schema_of
@@ -82,8 +83,7 @@ async def _source(ddl: Ddl, node: Node) -> Table:
     if found is None:
         raise missing(ddl, node)
     if not isinstance(found, Table | View | CompositeType):
-        detail = "This operation is not supported for sequences."
-        raise QueryError(f'relation "{found.name}" is invalid in LIKE clause', "42809", detail=detail)
+        raise QueryError(f'relation "{found.name}" is invalid in LIKE clause', "42809", detail=unsupported_for(found))
     if ddl.ctx.access is not None:
         ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
     if isinstance(found, CompositeType):
@@ -119,7 +119,7 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
                     ("start", owned.start),
                     ("cache", owned.cache),
                 )
-            ]
+            ] + [{"DefElem": {"defname": "cycle", "arg": {"Boolean": {"boolval": owned.cycle}}}}]
     if wanted & COMMENTS:
         copied.comment = source.column_comments.get(column.id)
     return copied

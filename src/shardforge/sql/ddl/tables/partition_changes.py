@@ -33,6 +33,7 @@ from shardforge.sql.ddl.tables.partitions import (
     read_bound,
     same_definition,
 )
+from shardforge.sql.ddl.types import serial_type
 
 _PASSED: Final = frozenset(
     {
@@ -90,7 +91,7 @@ def as_stored(table: Table, node: Node) -> Node:
     if column.passes_not_null:
         constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})
     made = {**node, "constraints": constraints, "inherited": True}
-    if node["typeName"]["names"][-1]["String"]["sval"].lower().endswith(("serial", "serial2", "serial4", "serial8")):
+    if serial_type(node["typeName"]):
         sizes = {20: "int8", 21: "int2", 23: "int4"}
         names = [{"String": {"sval": word}} for word in ("pg_catalog", sizes[column.type_oid])]
         made["typeName"] = {"names": names, "typemod": -1}

@@ -134,7 +134,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
     """
     names = strings(node["names"])
     schema, _ = split_name(ddl, names)
-    if missing_ok and schema is not None and ddl.catalog.schema_by_name(schema) is None:
+    if missing_ok and schema is not None and not ddl.catalog.has_schema(schema, ddl.search_path):
         ddl.notice(f'schema "{schema}" does not exist, skipping')
         return None
     oid = type_oid(ddl, names)

@@ -60,7 +60,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
     oid = range_type_oid(written.oid, await ddl.new_oid())
     if not oid:
         raise unsupported(f"a range type over type {shown}")
-    difference = _difference(_names(given["subtype_diff"]), written.oid) if "subtype_diff" in given else 0
+    difference = _difference(ddl, _names(given["subtype_diff"]), written.oid) if "subtype_diff" in given else 0
     if "multirange_type_name" in given:
         schema_name, multirange = split_name(ddl, _names(given["multirange_type_name"]))
         if schema_name not in (None, schema.name):
@@ -100,13 +100,15 @@ def _names(node: Node) -> list[str]:
     return strings(node["names"])
 
 
-def _difference(names: list[str], subtype: int) -> int:
-    """Resolve the subtype_diff function, which must be built in. Raises: 42883, 42P17."""
+def _difference(ddl: Ddl, names: list[str], subtype: int) -> int:
+    """Resolve the subtype_diff function, which must be built in. Raises: 0A000, 42883, 42P17."""
     for row in pgdata.procs_named(names[-1]):
         if row.proargtypes == (subtype, subtype):
             if row.prorettype != oids.FLOAT8:
                 raise QueryError(f"range subtype diff function {names[-1]} must return type double precision", "42P17")
             return row.oid
+    if any(known.row.proargtypes == (subtype, subtype) for known in ddl.catalog.routines.named(names[-1])):
+        raise unsupported("a user-defined subtype_diff function", hint="Omit it: it only serves GiST indexes.")
     shown = format_type(subtype, None)
     raise QueryError(f"function {'.'.join(names)}({shown}, {shown}) does not exist", "42883")
 
