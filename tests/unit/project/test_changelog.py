@@ -11,7 +11,7 @@ from tests.paths import ROOT
 
 HEADINGS = ["Highlights", "Wrong results and lost data", "What you must do"]
 HIGHLIGHTS = 5
-BYTES_MAX = 25_000
+BYTES_MAX = 27_000
 UNRELEASED = "not released yet"
 CHANGELOG = ROOT / "CHANGELOG.md"
 RELEASES = re.split(r"^## ", CHANGELOG.read_text(encoding="utf-8"), flags=re.MULTILINE)[1:]

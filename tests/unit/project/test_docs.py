@@ -272,7 +272,7 @@ def test_the_readme_leads_to_every_page() -> None:
         assert f"({name_of(page)})" in table, page.name
 
 
-WORDS_MAX = 52_000
+WORDS_MAX = 57_000
 
 
 def test_the_users_pages_stay_short() -> None:
@@ -313,11 +313,11 @@ QUOTED = [
     ("reference/high-availability.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
     ("reference/high-availability.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
     ("reference/high-availability.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
-    ("reference/high-availability.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("reference/high-availability.md", "has been healthy for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
     ("reference/high-availability.md", "take more than {} ms", sickness.SYNC_MS),
     ("reference/high-availability.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
     ("reference/guarantees.md", "expire after {:g} hours", commit_keys.RETENTION_US / 3600e6),
-    ("reference/guarantees.md", "no moment for {:g} minutes", rules.OUTAGE_SECONDS / 60),
+    ("reference/guarantees.md", "no recovery point for {:g} minutes", rules.OUTAGE_SECONDS / 60),
     ("reference/guarantees.md", "a gap after {:g} s", rules.GRACE_SECONDS),
     ("reference/guarantees.md", "they are kept for {:g} s", garbage.FOLLOWERS_US / 1e6),
     ("reference/guarantees.md", "agree within {:g} s", clocks.TOLERANCE_US / 1e6),

@@ -10,7 +10,7 @@ from tests.e2e.soaks.rows import SEARCHES, SOAKS
 from tests.paths import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "guarantees.md").read_text(encoding="utf-8")
-TEST = re.compile(r"`(tests/[\w/]+\.py)::(test_\w+)`")
+TEST = re.compile(r'\]\(\.\./\.\./(tests/[\w/]+\.py) "(test_\w+)"\)')
 SOAK = re.compile(r"`make soak SOAK=([\w-]+)`")
 
 
