@@ -31,9 +31,9 @@ def _toctree(pages: list[str], option: str) -> str:
 def _add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     """The sidebar is the README's table of the manual, so there is no second list of pages."""
     if page == root_doc:
-        groups = re.split(r"^\| \*\*(.+?)\*\*", source[0].partition("## Manual")[2], flags=re.MULTILINE)
-        for caption, rows in zip(groups[1::2], groups[2::2], strict=True):
-            source[0] += _toctree(re.findall(r"\]\(([\w/-]+)\.md\)", rows), f":caption: {caption}")
+        table = source[0].partition("## Manual")[2]
+        for subject, links in re.findall(r"^\|[^|]*\| ([^|]+) \| (\[.*)", table, re.MULTILINE):
+            source[0] += _toctree(re.findall(r"\]\(([\w/-]+)\.md\)", links), f":caption: {subject}")
     elif page == "docs/internals/README":
         source[0] += _toctree(["[a-z]*", "decisions/*"], ":glob:")
 
