@@ -61,7 +61,7 @@ def shifted_left(value: str, count: int) -> str:
 
 @implements("bitshiftright")
 def shifted_right(value: str, count: int) -> str:
-    """The other way."""
+    """Shift right, keeping the length and filling with zeros."""
     if count < 0:
         return shifted_left(value, -count)
     count = min(count, len(value))
@@ -79,7 +79,7 @@ implements("bitgetbit")(lambda value, index: int(value[_checked(value, index)]))
 
 @implements("bitsetbit")
 def set_bit(value: str, index: int, bit: int) -> Any:
-    """The string with one bit as given."""
+    """Return the bit string with the bit at `index` set to `bit`."""
     _checked(value, index)
     if bit not in (0, 1):
         raise QueryError("new bit must be 0 or 1", "22023")
@@ -91,7 +91,7 @@ def set_bit(value: str, index: int, bit: int) -> Any:
 
 @implements("bitfromint4", "bitfromint8")
 def from_integer(number: int, length: int) -> str:
-    """The last bits of the two's complement; one bit if no length is given."""
+    """Return the low `length` bits of the two's complement, or one bit if no length is given."""
     length = _possible(max(length, 1))
     if length > SMALL:
         return padded(from_integer(number, 64), length - 64, "1" if number < 0 else "0", on_left=True)

@@ -8,7 +8,7 @@ from shardforge.sql.types.boolean import parse_bool
 
 @implements("booltext")
 def booltext(value: bool) -> str:
-    """The cast to text spells the word, unlike the output function."""
+    """Cast to text. The cast returns the full word, unlike the output function."""
     return "true" if value else "false"
 
 
@@ -20,7 +20,7 @@ def booland(a: bool, b: bool) -> bool:
 
 @implements("boolor_statefunc")
 def boolor(a: bool, b: bool) -> bool:
-    """Either."""
+    """Logical OR."""
     return a or b
 
 

@@ -1,7 +1,8 @@
-"""Comparison: =, <>, <, <=, >, >=, the three-way support functions, and greatest/smallest, type by type.
+"""Comparison operators (=, <>, <, <=, >, >=), three-way comparators and larger/smaller for each type.
 
-Where Python's order of the values is PostgreSQL's, the operators are Python's own. Floats and numerics need care
-for NaN, which here equals itself and is largest; char(n) ignores trailing blanks; records compare field by field.
+Where Python orders the values as PostgreSQL does, Python's own operators are used. Floats and numerics need special
+handling because NaN equals itself and sorts last. char(n) ignores trailing blanks, and records compare field by field.
+
 Source: PostgreSQL 15, pg_operator and src/backend/utils/adt/{int,int8,float,numeric,varlena,varchar,rowtypes}.c.
 """
 
@@ -135,16 +136,16 @@ def smaller(a: Any, b: Any) -> Any:
     return min(b, a)
 
 
-# ---------------------------------------------------------------- by the types' own keys
+# ---------------------------------------------------------------- comparison by sort key
 
 
 def ordered() -> list[tuple[str, Callable[[Any, Any], Any]]]:
-    """The operators and the three-way comparison, by how the names of internal functions end."""
+    """Return the operators and the three-way comparator, each with the suffix of its internal function names."""
     return [*COMPARISONS.items(), ("cmp", three_way)]
 
 
 def by_sort_key(compare: Callable[[Any, Any], Any]) -> Callable[..., Callable[[Any, Any], Any]]:
-    """A factory of comparisons of values by the sort key of their type."""
+    """Return a factory for functions that compare values by the sort key of their type."""
 
     def factory(arg_types: tuple[int, ...], _result_type: int) -> Callable[[Any, Any], Any]:
         key = sort_key(arg_types[0])
@@ -154,7 +155,8 @@ def by_sort_key(compare: Callable[[Any, Any], Any]) -> Callable[..., Callable[[A
 
 
 # ---------------------------------------------------------------- floats and numerics: NaN
-# `x != x` holds for NaN alone. An ordered comparison with a Decimal NaN would raise.
+#
+# `x != x` is true only for NaN. An ordered comparison with a Decimal NaN would raise.
 
 
 def nan_eq(a: Any, b: Any) -> bool:
@@ -182,12 +184,12 @@ def nan_le(a: Any, b: Any) -> bool:
 
 
 def nan_gt(a: Any, b: Any) -> bool:
-    """Greater, with NaN largest."""
+    """The operator >, with NaN as the largest value."""
     return nan_lt(b, a)
 
 
 def nan_ge(a: Any, b: Any) -> bool:
-    """Greater or equal, with NaN largest."""
+    """The operator >=, with NaN as the largest value."""
     return nan_le(b, a)
 
 
@@ -235,13 +237,13 @@ implements("bpcharcmp", "btbpchar_pattern_cmp")(_blank_insensitive(three_way))
 
 @implements("bpchar_larger")
 def bpchar_larger(a: str, b: str) -> str:
-    """The greater, trailing blanks aside."""
+    """The greater value, ignoring trailing blanks."""
     return a if bpchar_sort_key(a) >= bpchar_sort_key(b) else b
 
 
 @implements("bpchar_smaller")
 def bpchar_smaller(a: str, b: str) -> str:
-    """The lesser, trailing blanks aside."""
+    """The lesser value, ignoring trailing blanks."""
     return a if bpchar_sort_key(a) <= bpchar_sort_key(b) else b
 
 
@@ -264,7 +266,7 @@ implements("btoidvectorcmp")(_vector_operator(three_way))
 
 
 def check_field_types(left: Sequence[int], right: Sequence[int]) -> None:
-    """Raises: 42804 unless records with fields of these types can be compared."""
+    """Check that records with these field types can be compared. Raises: 42804."""
     for position, (one, other) in enumerate(zip(left, right, strict=False), 1):
         if one != other:
             raise QueryError(
@@ -277,7 +279,7 @@ def check_field_types(left: Sequence[int], right: Sequence[int]) -> None:
 
 
 def no_comparison(oid: int, compare: Callable[[Any, Any], Any]) -> QueryError:
-    """The error for a field or element such as json, which has no equality and no order."""
+    """Build the error for a field or element type that has no equality or ordering, such as json."""
     what = "an equality operator" if compare in (COMPARISONS["eq"], COMPARISONS["ne"]) else "a comparison function"
     return QueryError(f"could not identify {what} for type {format_type(oid)}", "42883")
 
@@ -295,7 +297,7 @@ def _record_operator(compare: Callable[[Any, Any], Any]) -> Callable[[Any, Any],
         if at is None:
             return compare(record_sort_key(a), record_sort_key(b))
         one, other = (record_sort_key(Record(row[:at], types[:at])) for row in (a, b))
-        if one == other:  # as in PostgreSQL, a difference before that field decides
+        if one == other:  # as in PostgreSQL, no error is raised if an earlier field differs
             raise no_comparison(types[at], compare)
         return compare(one, other)
 

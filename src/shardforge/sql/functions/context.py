@@ -1,7 +1,7 @@
-"""The context of functions beyond their arguments: the moment, the settings, randomness, session and catalog.
+"""The evaluation context, which gives functions the time, settings, randomness, session and catalog.
 
-One context serves one session; the session sets its times and catalog before each statement. `host` declares what
-functions may ask of the settings, the session and the catalog.
+Each session has one context, and sets its timestamps and catalog before each statement. `host` declares the interfaces
+of the settings, the session and the catalog.
 """
 
 from __future__ import annotations
@@ -49,5 +49,5 @@ class EvalContext:
         """The time in the session's last version 7 UUID, in nanoseconds since 1970."""
 
     def clock_us(self) -> int:
-        """The moment now, which moves within a statement (clock_timestamp)."""
+        """Return the current wall-clock time, which advances during a statement (clock_timestamp)."""
         return self.clock.wall_us() - UNIX_EPOCH_TO_2000_US

@@ -1,6 +1,7 @@
-"""enum_first, enum_last and enum_range: an enum's labels, of which the argument gives only the type.
+"""enum_first, enum_last and enum_range, which return the labels of their argument's enum type.
 
-Comparisons are in `comparison`: values are numbers. Source: PostgreSQL 15, section 9.10, src/backend/utils/adt/enum.c.
+Enum values are represented as numbers, and `comparison` compares them. Source: PostgreSQL 15, section 9.10,
+src/backend/utils/adt/enum.c.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def enum_range_all(arg_types: tuple[int, ...], _result_type: int) -> Callable[..
 
 @implements("enum_range_bounds", context=True, typed=True)
 def enum_range_bounds(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array]:
-    """The values between two, both among them; NULL is the type's own end."""
+    """Return the values between two inclusive bounds. A NULL bound means the first or last value of the type."""
 
     def between(context: EvalContext, low: float | None, high: float | None) -> Array:
         def within(values: list[float]) -> list[float]:

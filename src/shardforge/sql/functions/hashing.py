@@ -1,6 +1,6 @@
-"""hashint4, hashtext and similar functions, for buckets and keys of advisory locks.
+"""hashint4, hashtext and similar functions, which applications use for buckets and advisory lock keys.
 
-Source: PostgreSQL 15, src/backend/access/hash/hashfunc.c. Answers are those of little-endian machines.
+Source: PostgreSQL 15, src/backend/access/hash/hashfunc.c. Results match those of little-endian machines.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _of_float(value: float, seed: int) -> int:
 
 
 def _of_numeric(value: Decimal, seed: int) -> int:
-    """Hash a numeric by its digits in base 10,000 and the place of the first. The sign does not count."""
+    """Hash a numeric by its base-10,000 digits and the weight of the first digit. The sign is ignored."""
     if not value.is_finite() or not value:
         return seed - value.is_finite()
     whole, _, fraction = f"{value.copy_abs():f}".partition(".")
@@ -74,7 +74,7 @@ def _rotated(value: int) -> int:
 
 
 def _of_json(tree: JsonTree, seed: int, found: int) -> int:
-    """`found` after a part of a document."""
+    """Mix a subtree of a JSON document into the running hash `found`, and return the result."""
     if isinstance(tree, dict):
         found ^= _JSON_OBJECT
         for key, item in each(tree.items()):
@@ -128,7 +128,7 @@ _BY_TYPE: Final[dict[int, Callable[[Any, int], int]]] = {
 
 
 def hash_value(value: Any, oid: int, seed: int) -> int:
-    """A value's hash by its type's operator class, seeded as in `hash_bytes`; 0 for NULL. Raises: 42883."""
+    """Hash a value with its type's operator class, seeded as in `hash_bytes`. NULL hashes to 0. Raises: 42883."""
     if value is None:
         return 0
     if oid in _BY_TYPE:

@@ -1,9 +1,10 @@
-"""What functions ask of the layers above them: the interfaces of `EvalContext.settings`, `.session` and `.catalog`.
+"""Interfaces through which functions call the layers above: `EvalContext.settings`, `.session`, `.catalog`.
 
-Each protocol names only what some expression uses. Its docstring names the implementation, which documents each call.
-A statement that runs for a session in another process gets stand-ins instead (`session.routing.stand_ins`).
+Each protocol declares only the members that expressions use. Its docstring names the implementing class, which
+documents each method. A statement that runs on behalf of a session in another process receives substitute objects
+(`session.routing.stand_ins`).
 
-This module is not compiled. So compiled code takes any object for these types, and a stand-in passes.
+This module is not compiled, so compiled code does not check these types at run time and accepts the substitutes.
 """
 
 from __future__ import annotations
@@ -37,11 +38,11 @@ if TYPE_CHECKING:  # these modules import this one
 
 
 class FunctionSettings(TypeSettings, Protocol):
-    """The settings, as functions read and change them (`Settings`)."""
+    """The settings that functions read and change (`Settings`)."""
 
     user: str
     version: int
-    """It grows with every change."""
+    """Increases whenever a setting changes."""
 
     @property
     def session_user(self) -> str: ...
@@ -56,7 +57,7 @@ class FunctionSettings(TypeSettings, Protocol):
 
 
 class CatalogAnswers(Protocol):
-    """One snapshot of the catalog under the session's search path (`CatalogFunctions`). None is SQL's NULL."""
+    """Catalog lookups in one snapshot, using the session's search path (`CatalogFunctions`). None means NULL."""
 
     @property
     def snapshot(self) -> CatalogSnapshot: ...
@@ -144,7 +145,7 @@ class CatalogAnswers(Protocol):
 
 
 class NamedType(Protocol):
-    """A type that a function's argument names in SQL, with its modifier and the rules of its domains."""
+    """A type whose SQL name was passed as a function argument, with its modifier and domain constraints."""
 
     modifier: int
 
@@ -155,7 +156,7 @@ class NamedType(Protocol):
 
 
 class FunctionHost(Protocol):
-    """A session, as functions see it (`Session`)."""
+    """The session interface that functions use (`Session`)."""
 
     process_id: int
     database: str
@@ -204,7 +205,7 @@ class FunctionHost(Protocol):
 
 
 class Numbers(Protocol):
-    """The numbers of transactions, and of the rows that they have written (`SessionNumbers`)."""
+    """Transaction IDs, and the xmin values of rows (`SessionNumbers`)."""
 
     def own(self) -> int: ...
     def snapshot(self) -> str: ...
@@ -228,7 +229,7 @@ class Origin(Protocol):
 
 
 class RoutineCalls(Protocol):
-    """Runs the functions that users have written (`Routines`). Their arguments and results are values of SQL."""
+    """Runs user-defined functions (`Routines`). Arguments and results are SQL values."""
 
     trigger_depth: int
 
@@ -270,7 +271,7 @@ class Channels(Protocol):
 
 
 class LargeObjects(Protocol):
-    """The database's large objects by their oids, and those that the session has open by their numbers."""
+    """The database's large objects, addressed by oid or, once the session has opened them, by descriptor."""
 
     async def create(self, oid: int) -> int: ...
     async def from_bytes(self, oid: int, data: bytes) -> int: ...
@@ -296,7 +297,7 @@ class Slots(Protocol):
 
 
 class Decoding(Protocol):
-    """Reads the changes of a slot, and writes messages among them (`ReplicationFunctions`)."""
+    """Logical decoding: reads a slot's changes and emits logical messages (`ReplicationFunctions`)."""
 
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> int: ...
     async def changes(
@@ -316,14 +317,14 @@ class Backends(Protocol):
 
 
 class Statements(Protocol):
-    """The metrics of the whole cluster's statements."""
+    """Cluster-wide statement metrics."""
 
     async def counted(self, may_watch: Callable[[str], bool]) -> Counted: ...
     async def reset(self, which: Identity) -> None: ...
 
 
 class Statistics(Protocol):
-    """The counters and the files of the whole cluster."""
+    """Cluster-wide statistics counters and file listings."""
 
     def relation(self, catalog: CatalogSnapshot, oid: int, statement_us: int) -> list[int]: ...
     def forget(self) -> None: ...
@@ -333,7 +334,7 @@ class Statistics(Protocol):
 
 
 class Instance(Protocol):
-    """What the sessions of one process share."""
+    """State shared by all sessions of a process."""
 
     started_us: int
     stale_store: StaleStore | None
@@ -343,7 +344,7 @@ class Instance(Protocol):
 
 
 class Sizes(Protocol):
-    """The bytes of the catalog's objects, or None for one that does not exist, and the live and dead rows of tables."""
+    """Sizes of catalog objects in bytes (None if the object does not exist), and live and dead row counts."""
 
     def relation(self, oid: int) -> int | None: ...
     def indexes(self, oid: int) -> int | None: ...
@@ -364,7 +365,7 @@ class _Sessionless(StoredTextSettings):
 
 
 SESSIONLESS: Final[Any] = _Sessionless()
-"""It stands for the settings, the session and its catalog where there is no session, as in an index's expression.
+"""A substitute for the settings, session and catalog where no session exists, as in an index expression.
 
-It has the formats of stored text, and is no replica. To ask it for more is a mistake of ours.
+It provides the formats used for stored text, and `replica` is False. Accessing any other attribute is a bug.
 """

@@ -1,9 +1,10 @@
-"""Operator classes of inverted indexes (GIN, and GiST over the same types): the terms of values and of conditions.
+"""Operator classes for inverted indexes (GIN, and GiST over the same types).
 
-An operator class gives the terms of an indexed value, and for each of its operators the question that the other operand
-puts: terms that a row must have, all or some of them. Rows found so are checked again by the condition itself, unless
-the class knows the question to be exact. So a question may let too many rows pass, never too few. `None` is the
-question that every row passes.
+An operator class extracts the terms of an indexed value. For each of its operators it also converts the other operand
+into a `Question`: an index query that lists terms of which a matching row must have all or some. Rows found through the
+index are rechecked against the original condition, unless the class reports that the question is exact. A question may
+therefore produce false positives, but never false negatives. The question `None` matches every row.
+
 Source: PostgreSQL 15, src/backend/access/gin/ginarrayproc.c, utils/adt/jsonb_gin.c, contrib/pg_trgm/trgm_gin.c.
 """
 
@@ -33,17 +34,17 @@ if TYPE_CHECKING:
     from shardforge.sql.types.json.jsonpath import PathNode
 
 TERM_BYTES_MAX: Final = 128
-"""Longer terms are kept by a digest."""
+"""Longer terms are stored as a digest."""
 _SHORT_KINDS: Final = frozenset(
     "bool date enum float4 float8 int2 int4 int8 interval oid time timestamp timetz uuid".split()
 )
 _SHORT_TYPES: Final = (oids.CHAR, oids.CIDR, oids.INET, oids.MACADDR, oids.MACADDR8, oids.NAME)
-"""No key of these kinds and types is longer, so their terms sort as the values do."""
+"""Keys of these kinds and types never exceed `TERM_BYTES_MAX`, so their terms sort in value order."""
 _DIGEST_BYTES: Final = 16
 
 
 class Term(NamedTuple):
-    """A term of one column of the index; `prefix`: any that begins so."""
+    """Matches a term in one index column. If `prefix` is set, matches any term that starts with `text`."""
 
     text: bytes
     prefix: bool = False
@@ -51,7 +52,7 @@ class Term(NamedTuple):
 
 
 class Between(NamedTuple):
-    """Any term of one column from `start` up to before `end`. Only classes with one term for a value ask so."""
+    """Matches any term of one column in [`start`, `end`). Used only by classes with one term per value."""
 
     start: bytes = b""
     end: bytes = b"\xff"
@@ -59,7 +60,7 @@ class Between(NamedTuple):
 
 
 class Some(NamedTuple):
-    """A question that at least `least` of its parts must pass."""
+    """Matches if at least `least` of its parts match."""
 
     least: int
     parts: tuple[Any, ...]
@@ -67,7 +68,7 @@ class Some(NamedTuple):
 
 Question = Term | Between | Some | None
 type Ask = Callable[[Any, Any], Question]
-"""(EvalContext, the other operand) -> what is asked."""
+"""Builds the question for an operator from the EvalContext and the non-indexed operand."""
 
 
 def every(parts: Iterable[Question]) -> Question:
@@ -87,12 +88,12 @@ def either(parts: Iterable[Question]) -> Question:
 
 @dataclass(frozen=True, slots=True)
 class TermClass:
-    """An operator class of GIN. `asks`: (function of an operator, place of the indexed operand) -> its question."""
+    """A GIN operator class. `asks` maps (operator function, position of the indexed operand) to an `Ask`."""
 
     terms: Callable[[Any], Iterable[bytes]]
     asks: Mapping[tuple[str, int], Ask] = field(default_factory=dict)
     is_exact: Callable[[Any], bool] | None = None
-    """Whether the other operand asks for any of some terms, and every row that has one passes."""
+    """Whether the operand is a plain disjunction of terms, so that rows with any of them need no recheck."""
 
 
 def _short(term: bytes, kept: int = 1) -> bytes:
@@ -111,7 +112,7 @@ def _scalar(value: Any) -> bytes:
 
 
 def _json_terms(tree: Any, *, element: bool = True) -> Iterator[bytes]:
-    """Keys, strings in arrays as if they were keys, and all other scalars."""
+    """Yield a term for each key and scalar. Strings in arrays are treated as keys."""
     if isinstance(tree, dict):
         for key, value in tree.items():
             yield _short(b"k" + key.encode())
@@ -126,7 +127,7 @@ def _json_terms(tree: Any, *, element: bool = True) -> Iterator[bytes]:
 
 
 def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
-    """Digests of the scalars with the keys above them."""
+    """Yield a digest of each scalar together with the path of keys that leads to it."""
     if isinstance(tree, dict):
         for key, value in tree.items():
             yield from _json_paths(value, path + key.encode() + b"\0")
@@ -150,19 +151,19 @@ def _all_terms(terms: Callable[[Any], Iterable[bytes]]) -> Ask:
 
 
 type _Keys = tuple[str, ...] | None
-"""The keys above some items of a document; None where they are not known."""
+"""The path of keys that leads to some items of a document, or None if it is unknown."""
 _LITERALS: Final = {"true": True, "false": False, "null": None}
 _DEPTH_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
 class _JsonPaths:
-    """The questions of jsonpath. `has_keys`: the class has terms for keys and scalars, instead of whole paths."""
+    """Converts jsonpath to questions. With `has_keys`, terms are keys and scalars instead of whole paths."""
 
     has_keys: bool
 
     def of_predicate(self, node: PathNode, current: _Keys, depth: int = 0) -> Question:
-        """What a document has if the predicate is true. `current` is where `@` is."""
+        """Return the terms that a document must have if the predicate is true. `current` is the path of `@`."""
         if depth > _DEPTH_MAX:
             return None
         if node.kind in ("&&", "||"):
@@ -176,7 +177,7 @@ class _JsonPaths:
         return None
 
     def of_path(self, node: PathNode, current: _Keys, depth: int = 0, equal: PathNode | None = None) -> Question:
-        """What a document has if the path selects an item, which is `equal` to a literal if one is given."""
+        """Return the terms that a document must have if the path selects an item (equal to `equal`, if given)."""
         base, *steps = node.parts if node.kind == "path" else (node,)
         if base.kind not in ("$", "@"):
             return None
@@ -189,12 +190,12 @@ class _JsonPaths:
                 asked.append(self.of_predicate(step.parts[0], keys, depth + 1))
             elif step.kind in (".*", ".**"):
                 keys = None
-            elif step.kind not in ("[*]", "[]"):  # a method makes items that are not in the document
+            elif step.kind not in ("[*]", "[]"):  # a method produces items that are not in the document
                 return every(asked)
         return every([*asked, None if equal is None else self._of_scalar(keys, _LITERALS.get(equal.kind, equal.value))])
 
     def _of_scalar(self, keys: _Keys, value: Any) -> Question:
-        if self.has_keys:  # a string in an array has another term than one in an object
+        if self.has_keys:  # a string has different terms in an array and in an object
             return either(Term(term) for element in (True, False) for term in _json_terms(value, element=element))
         path = None if keys is None else b"".join([key.encode() + b"\0" for key in keys])
         return None if path is None else every(map(Term, _json_paths(value, path)))
@@ -230,7 +231,7 @@ def _array(type_oid: int) -> TermClass:
         return [_short(encode((item,))) for item in value.elements if item is not None]
 
     def of_query(tree: tuple[Any, ...], depth: int = 0) -> Question:
-        """For intarray's query_int."""
+        """Convert an intarray query_int to a question."""
         if tree[0] == "word":
             return Term(encode((int(tree[1]),)))
         if tree[0] == "!" or depth > _DEPTH_MAX:
@@ -267,7 +268,10 @@ _HSTORE: Final = TermClass(
 
 
 def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
-    """btree_gin: a value is its own term. The planner knows the sign of each function that compares it."""
+    """Build a btree_gin class, in which a value is its own term.
+
+    `asks` is keyed by operator symbol, because the planner maps each comparison function to its symbol.
+    """
     encode = key_encoder([(type_oid, False, False)])
 
     def term(value: Any) -> bytes:
@@ -275,7 +279,7 @@ def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
 
     def bound(value: Any, *, is_end: bool, is_behind: bool) -> Question:
         key = encode((value,))
-        if len(key) > TERM_BYTES_MAX:  # the digests of all values that begin so lie in any order
+        if len(key) > TERM_BYTES_MAX:  # long values with this prefix end in digests, which are unordered
             key = key[:TERM_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 1) * is_end
         elif is_behind:
             key += b"\0"
@@ -300,13 +304,13 @@ def _word_terms(word: str) -> tuple[bytes, ...]:
 
 
 def _trigrams(*, former: bool) -> TermClass:
-    """The classes of pg_trgm. `former`: with the terms of an index up to release 0.6.0."""
+    """Build the pg_trgm class. `former` selects the terms used by indexes created up to release 0.6.0."""
 
     def terms(text: str) -> Iterable[bytes]:
         return {term for word in pg_trgm.words_of(text, former=former) for term in _word_terms(word)}
 
     def fixed_pieces(pattern: str) -> list[str]:
-        """The pieces that every match of a LIKE pattern has: those of its fixed parts."""
+        """Return the trigrams of a LIKE pattern's literal parts, which every match must contain."""
         found: set[str] = set()
         for word, begins, ends in pg_trgm.fixed_words(pattern, former=former):
             padded = f"{'  ' * begins}{word}{' ' * ends}"
@@ -317,7 +321,7 @@ def _trigrams(*, former: bool) -> TermClass:
         return every(Term(piece.encode()) for piece in fixed_pieces(pattern))
 
     def like_with_dotted_i(_context: Any, pattern: str) -> Question:
-        """Former terms keep U+0130, which ILIKE takes for an i."""
+        """Handle ILIKE for the old term format, which preserves U+0130 although ILIKE treats it as i."""
         spellings = (product(*("i\u0130" if c == "i" else c for c in piece)) for piece in fixed_pieces(lower(pattern)))
         return every(either(Term("".join(spelling).encode()) for spelling in same) for same in spellings)
 
@@ -360,7 +364,7 @@ def _trigrams(*, former: bool) -> TermClass:
 
 
 def _paths(path: str) -> list[str]:
-    """A path and all above it."""
+    """Return a path and all of its ancestors."""
     labels = path.split(".")
     return [".".join(labels[:count]) for count in range(1, len(labels) + 1)] if path else []
 
@@ -379,7 +383,7 @@ def _above(_context: Any, path: str) -> Question:
 
 
 def _matching(context: Any, query: str) -> Question:
-    """The question for paths below the plain labels that a pattern begins with."""
+    """Return the question for descendants of the literal labels at the start of a pattern."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
     return _below(context, ".".join(plain))
 
@@ -424,7 +428,7 @@ def _search(_context: Any, query: str) -> Question:
 
 
 def _asks_for_any_word(query: str) -> bool:
-    """Whether a query has nothing but words and ORs. The index knows no weights and no positions."""
+    """Whether a query consists only of words and ORs. The index stores neither weights nor positions."""
     left = [parse_query(query)]
     while left:
         tree = left.pop()
@@ -450,12 +454,12 @@ _CLASSES: Final = {
 
 @cache
 def term_class(name: str, type_oid: int) -> TermClass:
-    """The operator class of that name over a type; btree_gin's have the names of btree's."""
+    """Return the named operator class for a type. btree_gin classes have the same names as btree classes."""
     if name in ("array_ops", "gin__int_ops", "gist__int_ops", "gist__intbig_ops"):
         return _array(type_oid)
     return _CLASSES.get(name) or _single(type_oid, sorted_terms=name == SORTED)
 
 
 def answers_only_equality(name: str, type_oid: int) -> bool:
-    """Whether it is a class of btree_gin whose terms do not sort as the values do."""
+    """Whether this is a btree_gin class whose terms do not sort in value order."""
     return {function for function, _ in term_class(name, type_oid).asks} == {"="}

@@ -1,4 +1,4 @@
-"""Miscellaneous functions: pg_typeof, NULL counting, sizes in words, names of types and functions.
+"""Miscellaneous functions: pg_typeof, NULL counting, human-readable sizes, type and function names.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{misc,dbsize,format_type,ruleutils}.c.
 """
@@ -25,7 +25,7 @@ from shardforge.sql.types.values import Array, Record
 
 _ROW_HEAD: Final = 24
 _SHORT_MAX: Final = 126
-"""A longer value has four bytes for its length."""
+"""The longest value with a one-byte length header. Longer values have a four-byte header."""
 
 
 @implements("pg_typeof", typed=True)
@@ -35,7 +35,7 @@ def pg_typeof(arg_types: tuple[int, ...], result_type: int) -> Callable[[Any], i
     return lambda value: arg_types[0]
 
 
-implements("pg_collation_for")(lambda name: name)  # the binder has put the answer there
+implements("pg_collation_for")(lambda name: name)  # the binder has replaced the argument with the result
 
 
 @implements("pg_column_size", context=True, typed=True)
@@ -60,7 +60,7 @@ def _stored_size(context: EvalContext, oid: int, value: Any) -> int:
 
 
 def _numeric_size(value: Decimal) -> int:
-    """A numeric's size: two bytes, and two for each digit of base 10000, without zeros at the ends."""
+    """Return a numeric's size: two bytes, plus two per base-10000 digit without leading and trailing zeros."""
     if not value.is_finite() or not value:
         return 2
     digits, exponent = value.as_tuple().digits, int(value.as_tuple().exponent)
@@ -88,13 +88,13 @@ def _unit_limit(index: int) -> int:
 
 
 def _shift(index: int) -> int:
-    """Bits to the next unit; from kB on one bit more is kept, to round by."""
+    """Return the bit shift to the next unit. From kB upwards, one extra bit is retained for rounding."""
     return _UNITS[index + 1][1] - _UNITS[index][1] - (index == 0)
 
 
 @implements("pg_size_pretty")
 def pg_size_pretty(size: int) -> str:
-    """Bytes in the largest unit that leaves at least 10 of it."""
+    """Format a byte count in the largest unit in which it is at least 10."""
     index = 0
     while index < len(_UNITS) - 1 and abs(size) >= _unit_limit(index):
         size = int(truncated(size, 1 << _shift(index)))
@@ -106,7 +106,7 @@ def pg_size_pretty(size: int) -> str:
 
 @implements("pg_size_pretty_numeric")
 def pg_size_pretty_numeric(size: Decimal) -> str:
-    """Bytes in the largest unit that leaves at least 10 of it."""
+    """Format a byte count in the largest unit in which it is at least 10."""
     index = 0
     while index < len(_UNITS) - 1 and not size.is_nan() and size.copy_abs() >= _unit_limit(index):
         if size.is_infinite():
@@ -123,7 +123,7 @@ _SIZE = TokenPattern(r"(?a)\s*+([+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]
 
 @implements("pg_size_bytes")
 def pg_size_bytes(text: str) -> int:
-    """A size in words as bytes."""
+    """Parse a human-readable size into a byte count."""
     match = _SIZE.match(text)
     if match is None:
         raise QueryError(f'invalid size: "{abridged(text)}"', "22023")
@@ -149,7 +149,7 @@ def pg_size_bytes(text: str) -> int:
 
 @implements("format_type", context=True)
 def format_type_of(context: EvalContext, oid: int | None, typmod: int | None) -> str | None:
-    """A type's SQL name; the catalog knows those of enums and row types."""
+    """Return a type's SQL name. The catalog supplies the names of enums and row types."""
     if oid is None:
         return None
     return context.catalog.format_type(oid, typmod)
@@ -157,11 +157,11 @@ def format_type_of(context: EvalContext, oid: int | None, typmod: int | None) ->
 
 @implements("oidvectortypes")
 def oidvectortypes(types: Array) -> str:
-    """The types' names, with commas."""
+    """Return the type names, separated by commas."""
     return ", ".join(format_type(oid, None) for oid in types)
 
 
 @implements("pg_get_keywords")
 def pg_get_keywords() -> Iterator[tuple[str, str, bool, str, str]]:
-    """The grammar's keywords: word, category, whether a bare label, and both in words."""
+    """Yield each keyword of the grammar with its category, its bare-label flag and descriptions of both."""
     return iter(pgdata.keywords())

@@ -1,4 +1,4 @@
-"""Functions and operators of inet, cidr, macaddr and macaddr8; `types.network` says how values are kept.
+"""Functions and operators of inet, cidr, macaddr and macaddr8. `types.network` defines the representation.
 
 Source: PostgreSQL 15, section 9.12, and src/backend/utils/adt/{network,mac,mac8,inet_cidr_ntop}.c.
 """
@@ -20,13 +20,13 @@ from shardforge.sql.types.network import (
     widened,
 )
 
-# ---------------------------------------------------------------- one within another; `comparison` has the order
+# ---------------------------------------------------------------- containment (ordering is in `comparison`)
 
 
 @implements("network_subeq")
 def network_subeq(a: bytes, b: bytes) -> bool:
     """a <<= b."""
-    size = len(b) // 2 - 1  # of an address
+    size = len(b) // 2 - 1  # address length in bytes
     if a[0] != b[0] or a[size + 1] < b[size + 1]:
         return False
     return not (int.from_bytes(a[-size:]) ^ int.from_bytes(b[-size:])) >> (8 * size - b[size + 1])
@@ -95,14 +95,14 @@ def _checked_length(network: Network, length: int) -> int:
 
 @implements("inet_set_masklen")
 def inet_set_masklen(value: bytes, length: int) -> bytes:
-    """The address with another netmask."""
+    """Set the netmask length of an address."""
     network = network_of(value)
     return network._replace(length=_checked_length(network, length)).packed()
 
 
 @implements("cidr_set_masklen")
 def cidr_set_masklen(value: bytes, length: int) -> bytes:
-    """The network with another netmask, without what is then its host part."""
+    """Set the netmask length of a network, and clear the resulting host bits."""
     return network_network(inet_set_masklen(value, length))
 
 
@@ -118,7 +118,7 @@ def inet_merge(a: bytes, b: bytes) -> bytes:
 
 @implements("cidr_abbrev")
 def cidr_abbrev(value: bytes) -> str:
-    """The network without the octets that its netmask does not reach."""
+    """Format a network, omitting the octets beyond its netmask."""
     network = network_of(value)
     length = network.length
     if network.family == V4:
@@ -150,7 +150,10 @@ def _abbreviated_v6(raw: bytes, length: int) -> str:
 
 
 def _counted_zeros(words: list[int]) -> tuple[int, int]:
-    """The start and length of the run of zeros left out. A run that is not the longest yet counts towards the next."""
+    """Return the start and length of the run of zero words to omit.
+
+    A run that is not the longest so far is added to the count of the next run.
+    """
     best, start, count = (0, 0), 0, 0
     for place, word in enumerate([*words, 1]):
         if word == 0:
@@ -197,7 +200,7 @@ def _out_of_range() -> QueryError:
 
 @implements("inetpl")
 def inetpl(value: bytes, count: int) -> bytes:
-    """The address some places on."""
+    """Add an offset to an address."""
     network = network_of(value)
     moved = network.address + count
     if not 0 <= moved < 1 << network.width:
@@ -232,7 +235,7 @@ implements("macaddrtomacaddr8")(widened)
 
 @implements("macaddr8tomacaddr")
 def macaddr_of(value: bytes) -> bytes:
-    """A macaddr8 that was widened from a macaddr."""
+    """Convert a macaddr8 back to the macaddr from which it was widened."""
     if value[3:5] != b"\xff\xfe":
         raise QueryError(
             "macaddr8 data out of range to convert to macaddr",

@@ -1,7 +1,8 @@
 """Functions and operators of ranges and multiranges.
 
-A range is treated as the multirange that holds it alone, so that each operator is one function for all four pairs of
-operands. Source: PostgreSQL 15, section 9.20; src/backend/utils/adt/{rangetypes,multirangetypes}.c.
+A range is treated as a multirange with one member, so a single function implements an operator for all four
+combinations of operand types. Source: PostgreSQL 15, section 9.20;
+src/backend/utils/adt/{rangetypes,multirangetypes}.c.
 """
 
 from __future__ import annotations
@@ -53,11 +54,11 @@ def _themselves(value: Multirange) -> Parts:
 
 
 def parts_of(oid: int) -> Callable[[Any], Parts]:
-    """A function that gives the non-empty ranges of a range or multirange."""
+    """Return a function that extracts the non-empty ranges of a range or multirange."""
     return _themselves if range_of(oid) else _alone
 
 
-# ---- making --------------------------------------------------------------------------------------
+# ---- constructors --------------------------------------------------------------------------------
 
 _SIGNS: Final = {"[]": (True, True), "[)": (True, False), "(]": (False, True), "()": (False, False)}
 
@@ -71,7 +72,7 @@ def range_constructor2(_arg_types: tuple[int, ...], result_type: int) -> Callabl
 
 @implements("range_constructor3", typed=True)
 def range_constructor3(_arg_types: tuple[int, ...], result_type: int) -> Callable[..., Range]:
-    """The range whose bounds belong to it as the third argument says."""
+    """Construct a range whose third argument specifies which bounds are inclusive."""
     make = bounds_of(result_type).make
 
     def construct(lower: Any, upper: Any, signs: str | None) -> Range:
@@ -92,7 +93,7 @@ implements("multirange_constructor1")(_alone)
 
 @implements("multirange_constructor2", typed=True)
 def multirange_constructor2(_arg_types: tuple[int, ...], result_type: int) -> Callable[..., Multirange]:
-    """The multirange of some ranges."""
+    """Construct a multirange from an array of ranges."""
     bounds = bounds_of(result_type)
 
     def construct(ranges: Array) -> Multirange:
@@ -108,7 +109,7 @@ def multirange_constructor2(_arg_types: tuple[int, ...], result_type: int) -> Ca
 implements("multirange_unnest")(lambda value: iter(value))
 
 
-# ---- asking --------------------------------------------------------------------------------------
+# ---- accessors -----------------------------------------------------------------------------------
 
 
 def _end(*, lower: bool) -> Callable[..., Callable[[Any], Any]]:
@@ -156,7 +157,7 @@ for _kind in ("range", "multirange"):
         implements(f"{_kind}_{_suffix}", typed=True)(_flag(_bit))
 
 
-# ---- comparing -----------------------------------------------------------------------------------
+# ---- predicates ----------------------------------------------------------------------------------
 
 
 def overlaps(bounds: Bounds, a: Parts, b: Parts) -> bool:
@@ -171,7 +172,7 @@ def overlaps(bounds: Bounds, a: Parts, b: Parts) -> bool:
 
 
 def contains(bounds: Bounds, a: Parts, b: Parts) -> bool:
-    """Whether `a` has every value of `b`."""
+    """Whether `a` contains every value of `b`."""
     for part in each(b):
         found = bounds.holder(a, bounds.begin(part))
         if found is None or bounds.end(found) < bounds.end(part):
@@ -257,7 +258,7 @@ def elem_contained_by(arg_types: tuple[int, ...], _result_type: int) -> Callable
     return lambda element, value: holds(value, element)
 
 
-# ---- computing -----------------------------------------------------------------------------------
+# ---- set operations ------------------------------------------------------------------------------
 
 
 def intersection(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:

@@ -1,7 +1,8 @@
-"""The operators `*=`, `*<` and their relatives, which compare rows by how their fields are stored.
+"""The operators `*=`, `*<` and so on, which compare rows by the binary representation of their fields.
 
-So 1.0 differs from 1.00, NULL equals NULL, and a type needs no equality of its own. The order has no meaning, as in
-PostgreSQL, but is the same on every node.
+Under these operators 1.0 differs from 1.00, NULL equals NULL, and a type does not need its own equality operator. As in
+PostgreSQL, the order is arbitrary, but it is the same on every node.
+
 Source: PostgreSQL 15, section 9.24.6.
 """
 
@@ -44,7 +45,7 @@ def _image(oid: int, value: Any) -> Any:
 
 @implements("btrecordimagecmp")
 def record_image_order(a: Sequence[Any], b: Sequence[Any]) -> int:
-    """-1, 0 or 1, by the first fields that differ. Raises: 42804 if the types differ before them."""
+    """Return -1, 0 or 1 for the first field that differs. Raises: 42804 if an earlier field's types differ."""
     left, right = field_types(a), field_types(b)
     for oid, other, one, two in zip(left, right, a, b, strict=False):
         if oid != other:

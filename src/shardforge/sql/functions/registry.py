@@ -1,16 +1,19 @@
-"""Implementations of functions and operators, by PostgreSQL's own internal names.
+"""The registry of function and operator implementations, keyed by PostgreSQL's internal names.
 
-The binder resolves a call to a pg_proc row; `implementation(row)` finds the Python function for it: by
-`name(argument types)` with format_type's names (`@implements("lpad(text,integer)")`, for SQL-language functions and
-where one internal function serves several), else by pg_proc.prosrc (`@implements("int4pl")`).
+The binder resolves a call to a pg_proc row, and `implementation(row)` finds the Python function for it. It first tries
+the key `name(argument types)`, with type names as format_type prints them: `@implements("lpad(text,integer)")`. That
+form is used for SQL-language functions, and where several functions share one internal name. Otherwise the key is
+pg_proc.prosrc: `@implements("int4pl")`.
 
-Calls are made with Python values. A strict function (proisstrict) is never called with None. VARIADIC arguments
-arrive as one Array, except those of VARIADIC "any" functions (concat, format, num_nulls ...), which arrive one by
-one as they were written. A set-returning function returns an iterable of values, or of tuples when it has several
-output columns. With `context=True` the first argument is the `EvalContext`. With `typed=True` the decorated
-function is a factory, called once when a plan is compiled: `factory(arg_types, result_type) -> callable`; with
-both, the callable takes the context first. Every module of this package is imported on the first look-up, and
-registers then. Aggregates and window functions are in `aggregates`.
+Functions are called with Python values. A strict function (proisstrict) is never called with None. VARIADIC arguments
+are passed as one Array, except to VARIADIC "any" functions (concat, format, num_nulls ...), which receive them
+individually as written. A set-returning function returns an iterable of values, or of tuples if it has several output
+columns.
+
+With `context=True` the first argument is the `EvalContext`. With `typed=True` the decorated function is a factory that
+is called once when a plan is compiled: `factory(arg_types, result_type) -> callable`. With both, the returned callable
+takes the context first. The first lookup imports every module of this package, which registers its functions.
+Aggregates and window functions are in `aggregates`.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ type Function = Callable[..., Any]
 
 @dataclass(slots=True, frozen=True)
 class Implementation:
-    """A callable for one function. `needs_context`: the EvalContext is the first argument."""
+    """The callable for one function. If `needs_context` is set, its first argument is the EvalContext."""
 
     call: Function
     needs_context: bool
@@ -59,12 +62,12 @@ def implements[F: Callable[..., Any]](*keys: str, context: bool = False, typed: 
 
 
 def signature(proc: ProcRow) -> str:
-    """`name(argument types)`, as the keys of `implements` spell it."""
+    """Return `name(argument types)`, in the form that `implements` uses for keys."""
     return f"{proc.proname}({','.join(types.format_type(oid, None) for oid in proc.proargtypes)})"
 
 
 def load_in_steps() -> Iterator[None]:
-    """Load the functions, one module a step: together they take a tenth of a second, at the first use of any."""
+    """Import the function modules, yielding after each one. Importing all of them takes about 0.1 s."""
     package = import_module(__package__)
     for module in walk_packages(package.__path__, f"{__package__}."):
         import_module(module.name)
@@ -73,7 +76,7 @@ def load_in_steps() -> Iterator[None]:
 
 @cache
 def load() -> None:
-    """Load all functions, unless that is done."""
+    """Import all function modules, if that has not been done yet."""
     for _ in load_in_steps():
         pass
 
@@ -89,9 +92,9 @@ def _find(proc: ProcRow) -> _Registered | None:
 def implementation(
     proc: ProcRow, arg_types: tuple[int, ...] | None = None, result_type: int | None = None
 ) -> Implementation | None:
-    """The implementation of `proc` for a call with these actual types, or None when there is none.
+    """Return the implementation of `proc` for a call with these actual types, or None if there is none.
 
-    The types default to the declared ones; give the actual ones when the function is polymorphic.
+    The types default to the declared ones. Pass the actual types if the function is polymorphic.
     """
     found = _find(proc)
     if found is None:
@@ -104,7 +107,7 @@ def implementation(
 
 
 def context_family(proc: ProcRow) -> str | None:
-    """The module of a function that takes the context, such as "datetime.zone"; None for any other function."""
+    """Return the module name (such as "datetime.zone") of a function that takes the context, or else None."""
     found = _find(proc)
     if found is None or not found.context:
         return None
@@ -112,5 +115,5 @@ def context_family(proc: ProcRow) -> str | None:
 
 
 def is_implemented(proc: ProcRow) -> bool:
-    """Whether `implementation` would find one."""
+    """Whether `proc` has an implementation."""
     return _find(proc) is not None

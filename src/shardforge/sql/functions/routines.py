@@ -1,4 +1,4 @@
-"""Functions that users have written, as the evaluator calls them: the session runs them (`sql.routines`)."""
+"""Adapts user-defined functions for the expression evaluator. The session runs them (`sql.routines`)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from shardforge.sql.functions.registry import Implementation
 
 
 class Use(NamedTuple):
-    """A function with what one call says about it: the actual types, the collation, and a column definition list.
+    """One call site of a function: its actual types, collation and column definition list.
 
-    The fields have the meanings of those of `tree.Call`.
+    The fields have the same meanings as in `tree.Call`.
     """
 
     oid: int
@@ -24,7 +24,7 @@ class Use(NamedTuple):
 
 
 def stored_routine(use: Use) -> Implementation:
-    """The function for such a call."""
+    """Return the implementation for a call to a user-defined function."""
 
     def call(context: EvalContext, *values: Any) -> Any:
         return context.session.routines.call(use, values)
@@ -33,7 +33,7 @@ def stored_routine(use: Use) -> Implementation:
 
 
 def stored_set(use: Use) -> Implementation:
-    """The function for such a call in a select list, which may leave some of its rows."""
+    """Return the implementation for a set-returning call in a select list, which may not consume every row."""
 
     def call(context: EvalContext, *values: Any) -> Any:
         return context.session.routines.call_on_demand(use, values)

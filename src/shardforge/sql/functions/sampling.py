@@ -1,6 +1,8 @@
-"""TABLESAMPLE: whether a row is in the sample. The binder calls these by PostgreSQL's names for the two methods.
+"""TABLESAMPLE predicates, which decide whether a row is in the sample.
 
-Pages have no meaning here, so SYSTEM chooses single rows, as BERNOULLI does.
+The binder calls them by the names of PostgreSQL's two sampling handlers. Storage has no heap pages, so SYSTEM samples
+individual rows, as BERNOULLI does.
+
 Source: PostgreSQL 15, src/backend/access/tablesample/{bernoulli,system}.c.
 """
 
@@ -42,13 +44,13 @@ def _drawing(arg_types: tuple[int, ...], result_type: int) -> Callable[..., obje
 
 
 def _is_drawn(context: EvalContext, percent: float | None) -> bool:
-    """Whether a row is in the sample, which differs each time."""
+    """Decide at random whether a row is in the sample. The result is not repeatable."""
     return context.random.random() < _share(percent)
 
 
 @implements("tsm_system_handler")
 def is_drawn_again(percent: float | None, place: Tid, seed: float | None) -> bool:
-    """REPEATABLE: the same sample for the same seed, while the table stays as it is."""
+    """Sample for REPEATABLE: the same seed selects the same rows as long as the table is unchanged."""
     if seed is None:
         raise QueryError("TABLESAMPLE REPEATABLE parameter cannot be null", "2202G")
     return hash_bytes(struct.pack("<Qd", place.number, seed)) % _DRAWS < _share(percent) * _DRAWS

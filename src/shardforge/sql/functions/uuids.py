@@ -1,6 +1,7 @@
-"""Random and time-ordered UUIDs, and what can be read from one.
+"""Generates random and time-ordered UUIDs, and extracts their version and timestamp.
 
-The random bits come from the system, because applications use UUIDs as secrets.
+The random bits come from the operating system, because applications use UUIDs as secrets.
+
 Source: RFC 9562; PostgreSQL 18, section 9.14.
 """
 
@@ -19,11 +20,11 @@ from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.values import Interval
 
 _FRACTIONS: Final = 1 << 12
-"""Version 7 divides a millisecond into so many parts."""
+"""The number of sub-millisecond fractions in a version 7 UUID."""
 _STEP_NS: Final = 1_000_000 // _FRACTIONS + 1
 _VARIANT: Final = 0b10
 _GREGORIAN_TO_2000_US: Final = 12_219_292_800_000_000 + UNIX_EPOCH_TO_2000_US
-"""Version 1 counts from 1582-10-15."""
+"""The epoch of version 1 UUIDs is 1582-10-15."""
 
 
 @implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4")
@@ -41,7 +42,7 @@ def uuid_of_now(context: EvalContext, address: int) -> bytes:
 
 @implements("uuidv7", "uuidv7_interval", context=True)
 def uuidv7(context: EvalContext, shift: Interval | None = None) -> bytes:
-    """A version 7 UUID. Those of one session ascend, also while the clock stands or goes back."""
+    """Generate a version 7 UUID. A session's UUIDs increase even if the clock stalls or moves backwards."""
     context.uuid_ns = max(context.clock.wall_us() * 1000, context.uuid_ns + _STEP_NS)
     micros, nanos = divmod(context.uuid_ns, 1000)
     if shift is not None:
@@ -57,13 +58,13 @@ def uuidv7(context: EvalContext, shift: Interval | None = None) -> bytes:
 
 @implements("uuid_extract_version")
 def uuid_extract_version(value: bytes) -> int | None:
-    """The version; NULL for a variant that has none."""
+    """Return the UUID's version, or NULL if its variant has no version."""
     return uuid.UUID(bytes=value).version
 
 
 @implements("uuid_extract_timestamp")
 def uuid_extract_timestamp(value: bytes) -> int | None:
-    """The moment in a UUID of version 1 or 7; NULL for others."""
+    """Return the timestamp of a version 1 or 7 UUID, or NULL for other versions."""
     parsed = uuid.UUID(bytes=value)
     if parsed.version == 1:
         return parsed.time // 10 - _GREGORIAN_TO_2000_US

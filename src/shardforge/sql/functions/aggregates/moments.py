@@ -1,6 +1,6 @@
-"""The running sums of floats from which means, variances and regressions are computed. PURE.
+"""Running float sums from which means, variances and regressions are computed. PURE.
 
-They are kept as PostgreSQL keeps them (the method of Youngs and Cramer), so the results round alike.
+They are accumulated with the Youngs-Cramer algorithm, as in PostgreSQL, so that results are rounded identically.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Moments:
         self.squares = 0.0
 
     def step(self, value: float) -> Moments:
-        """Take one more value."""
+        """Accumulate one value."""
         before = self.count
         previous_sum = self.sum
         self.count = count = before + 1.0
@@ -39,11 +39,11 @@ class Moments:
         return self
 
     def mean(self) -> float | None:
-        """The mean; None without values."""
+        """Return the mean, or None if there are no values."""
         return self.sum / self.count if self.count else None
 
     def spread(self, *, sample: bool, root: bool) -> float | None:
-        """The variance, or as its `root` the standard deviation; None for too few values."""
+        """Return the variance, or the standard deviation if `root` is set. None if there are too few values."""
         divisor = self.count - 1.0 if sample else self.count
         if divisor <= 0.0:
             return None
@@ -59,7 +59,7 @@ class Regression:
         self.count = self.sum_x = self.sum_y = self.xx = self.yy = self.xy = 0.0
 
     def step(self, y: float, x: float) -> Regression:
-        """Take one more pair."""
+        """Accumulate one pair."""
         before, sum_x, sum_y = self.count, self.sum_x, self.sum_y
         self.count = count = before + 1.0
         self.sum_x += x
@@ -126,4 +126,4 @@ REGRESSIONS: dict[str, tuple[int, Callable[[Regression], float | None]]] = {
         lambda s: None if s.xx == 0 else (s.sum_y - s.sum_x * s.xy / s.xx) / s.count,
     ),
 }
-"""Each aggregate of two variables with the rows that it needs, and its value."""
+"""Maps each two-variable aggregate to its minimum row count and its final function."""

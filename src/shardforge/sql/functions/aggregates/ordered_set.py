@@ -1,7 +1,8 @@
-"""Ordered-set aggregates (percentile_cont, percentile_disc, mode) and hypothetical-set ones (rank ... WITHIN GROUP).
+"""Ordered-set (percentile_cont, percentile_disc, mode) and hypothetical-set (rank, ...) aggregates.
 
-Their input arrives sorted by the WITHIN GROUP order, without NULLs. It may be larger than the memory, so it is read
-once and not kept. A hypothetical-set aggregate is a function of how many rows come before the hypothetical one.
+Input arrives sorted in WITHIN GROUP order, without NULLs. It may not fit in memory, so it is read once and not
+retained. A hypothetical-set aggregate is computed from the number of rows that precede the hypothetical row.
+
 Source: PostgreSQL 15, src/backend/utils/adt/orderedsetaggs.c.
 """
 
@@ -21,7 +22,7 @@ from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
 
 OrderedSet = Callable[..., Any]
-"""(an iterator over the sorted values, their number, *direct arguments) -> the result."""
+"""Takes an iterator over the sorted values, their count and the direct arguments, and returns the result."""
 Between = Callable[[Any, Any, float], Any]
 
 
@@ -44,7 +45,7 @@ def _checked(fraction: float) -> float:
 
 
 def _values_at(values: Iterator[Any], places: Iterable[float]) -> Mapping[int, Any]:
-    """The values at these places, and on both sides of a place that is no whole number."""
+    """Return the values at these positions. A fractional position selects the values on both sides."""
     wanted = {rounded(place) for place in places for rounded in (math.floor, math.ceil)}
     numbered = zip(range(max(wanted, default=-1) + 1), values, strict=False)
     return {at: value for at, value in numbered if at in wanted}
@@ -60,7 +61,7 @@ def _between_intervals(low: Any, high: Any, proportion: float) -> Any:
 
 
 def _percentile(between: Between | None, direct_type: int) -> OrderedSet:
-    """percentile_cont, which finds a value `between` two others, or else percentile_disc."""
+    """Build percentile_cont, which interpolates with `between`, or percentile_disc if `between` is None."""
 
     def place_of(fraction: float, count: int) -> float:
         _checked(fraction)
@@ -95,7 +96,7 @@ def _mode(oid: int, order: Order) -> OrderedSet:
     def most_frequent(values: Iterator[Any], _count: int) -> Any:
         best, best_count = None, 0
         for _, group in groupby(values, key):
-            first, count = next(group), 1 + sum(1 for _ in group)  # noqa: B031 - the first, and then the others
+            first, count = next(group), 1 + sum(1 for _ in group)  # noqa: B031 - takes the first, counts the rest
             if count > best_count:
                 best, best_count = first, count
         return best
@@ -107,10 +108,9 @@ HypotheticalSet = Callable[[int, int, int, int], Any]
 
 
 def hypothetical_set(name: str) -> HypotheticalSet | None:
-    """rank, dense_rank, percent_rank or cume_dist of a row that is not there.
+    """Return the function for rank, dense_rank, percent_rank or cume_dist of a hypothetical row.
 
-    The function takes the number of rows, of rows before the hypothetical one, of its peers, and of distinct rows
-    before it.
+    It takes four counts: all rows, rows before the hypothetical row, its peers, and distinct rows before it.
     """
     return _HYPOTHETICAL.get(name)
 

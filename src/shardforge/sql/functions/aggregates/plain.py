@@ -1,9 +1,11 @@
-"""Aggregate functions: how a state begins, takes a row, and ends as a value.
+"""Ordinary aggregate functions, each defined by an initial state, a transition step and a final function.
 
-`aggregate(name, arg_types, result_type)` finds the implementation; other modules of this package add theirs with
-`@implements_aggregate(name)`. The executor leaves out rows with a NULL argument when `strict`. Ordered-set aggregates
-and hypothetical-set ones are in `ordered_set`.
-Statistics over floats are by the Youngs-Cramer recurrence, as PostgreSQL computes them, so that digits agree.
+`aggregate(name, arg_types, result_type)` finds the implementation. Other modules of this package register theirs with
+`@implements_aggregate(name)`. For a `strict` aggregate, the executor skips rows with a NULL argument. Ordered-set and
+hypothetical-set aggregates are in `ordered_set`.
+
+Float statistics use the Youngs-Cramer recurrence, as in PostgreSQL, so that results match digit for digit.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{numeric,float,int8,orderedsetaggs,array_userfuncs}.c.
 """
 
@@ -49,7 +51,7 @@ class AggregateImplementation:
     strict: bool = True
     needs_context: bool = False
     folds: bool = False
-    """The state is about one value. Any other aggregate with a wide result is taken to keep all of its input."""
+    """The state is about the size of one value. Other aggregates with wide results are assumed to retain all input."""
     many: Callable[[Any, Sequence[Any]], Any] | None = None
     """Applies `step` to a state and several values in order. None of the values is NULL."""
 
@@ -59,7 +61,7 @@ _factories: dict[str, AggregateFactory] = {}
 
 
 def implements_aggregate(*names: str) -> Callable[[AggregateFactory], AggregateFactory]:
-    """Register `factory(arg_types, result_type)` for aggregates of these names; it returns None for other types."""
+    """Register `factory(arg_types, result_type)` under these names. It returns None for unsupported types."""
 
     def register(factory: AggregateFactory) -> AggregateFactory:
         for name in names:
@@ -159,7 +161,7 @@ def _interval_add() -> Callable[[Any, Any], Any]:
 
 
 def by_source(source: str) -> Callable[..., Any]:
-    """The function registered under a prosrc, from which the aggregates of other modules' types are built."""
+    """Return the function registered under a prosrc. Used to build aggregates for other modules' types."""
     from shardforge.sql import pgdata
     from shardforge.sql.functions.registry import implementation
 
@@ -246,9 +248,9 @@ def _extreme(
 
 
 def extreme_in(order: Order, oid: int, *, greatest: bool) -> AggregateImplementation:
-    """Build min or max in an order of texts. It picks the value whose key the usual one would pick."""
+    """Build min or max for a text ordering. It picks the value whose key the ordinary min or max would pick."""
     better, key = operator.gt if greatest else operator.lt, comparable(order, oid)
-    if key_type(oid) == oids.RECORD:  # rows may differ in their fields' types, which their own functions refuse
+    if key_type(oid) == oids.RECORD:  # rows may differ in field types, which the record functions reject
         pick = record_larger if greatest else record_smaller
         return _extreme_by(value_key(order, oid), lambda new, old: pick(old, new) is new)
     assert key is not None, "an order has keys"
@@ -325,7 +327,7 @@ def _bytes_of(pieces: list[bytes]) -> bytes:
 
 
 def _append(state: list[Any] | None, value: Any) -> list[Any]:
-    """Collect the input in a list; None before the first row."""
+    """Append the input to a list. The state is None before the first row."""
     if state is None:
         return Pile((value,))
     state.append(value)
@@ -379,7 +381,7 @@ def _stacked(state: list[Array | None] | None) -> Array | None:
 
 
 class _NumericMoments:
-    """Count, sum and sum of squares, exact (numeric's accumulators)."""
+    """Exact count, sum and sum of squares (the accumulators of numeric)."""
 
     __slots__ = ("count", "squares", "sum")
 
@@ -389,14 +391,14 @@ class _NumericMoments:
         self.squares: Any = 0
 
     def step(self, value: int) -> _NumericMoments:
-        """Take one more integer."""
+        """Accumulate one integer."""
         self.count += 1
         self.sum += value
         self.squares += value * value
         return self
 
     def step_numeric(self, value: Any) -> _NumericMoments:
-        """Take one more numeric."""
+        """Accumulate one numeric."""
         self.count += 1
         self.sum = EXACT.add(self.sum, value)
         self.squares = EXACT.add(self.squares, EXACT.multiply(value, value))

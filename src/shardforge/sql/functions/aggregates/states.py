@@ -1,6 +1,6 @@
-"""The steps of PostgreSQL's aggregates as functions, from which CREATE AGGREGATE makes others.
+"""The transition, combine and final functions of PostgreSQL's aggregates, for use in CREATE AGGREGATE.
 
-Only those are here whose state is a number or an array. Source: PostgreSQL 15, section 38.12.
+Only those whose state is a number or an array are provided. Source: PostgreSQL 15, section 38.12.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.sql.types import float_arithmetic
 from shardforge.sql.types.values import Array
 
 _FIELDS: Final = {Moments: ("count", "sum", "squares"), Regression: ("count", "sum_x", "xx", "sum_y", "yy", "xy")}
-"""The elements of the arrays that hold these states."""
+"""The fields of each state, in the order in which its array stores them."""
 
 
 def _elements(state: Array, size: int) -> Sequence[Any]:
@@ -34,7 +34,7 @@ def _read[S: (Moments, Regression)](kind: type[S], state: Array) -> S:
         setattr(made, field, value)
     squares = (getattr(made, field) for field in _FIELDS[kind] if field in ("squares", "xx", "yy"))
     if not (made.count == 0 or made.count >= 1) or any(value < 0 for value in squares):
-        raise QueryError("no values lead to this state of an aggregate", "22023")
+        raise QueryError("invalid aggregate state: no input values can produce it", "22023")
     return made
 
 
@@ -57,7 +57,7 @@ implements("int8dec_any")(lambda count, _value: _bigint(count - 1))
 
 @implements("int2_sum", "int4_sum")
 def integer_sum(total: int | None, value: int | None) -> int | None:
-    """The sum so far with one more value. NULL adds nothing."""
+    """Add a value to the running sum. NULL is ignored."""
     return total if value is None else _bigint((total or 0) + value)
 
 
@@ -73,14 +73,14 @@ implements("int4_avg_combine")(lambda state, other: _counted(state, *_elements(o
 
 @implements("int8_avg")
 def int8_avg(state: Array) -> Any:
-    """The mean of a count and a sum."""
+    """Return the mean from a (count, sum) state."""
     count, total = _elements(state, 2)
     return numeric_div(Decimal(total), Decimal(count)) if count else None
 
 
 @implements("int2int4_sum")
 def int2int4_sum(state: Array) -> int | None:
-    """The sum of a count and a sum."""
+    """Return the sum from a (count, sum) state."""
     count, total = _elements(state, 2)
     return total if count else None
 
@@ -107,7 +107,7 @@ for _name, (_rows_min, _value) in REGRESSIONS.items():
 def _combined[S: (Moments, Regression)](
     kind: type[S], products: dict[str, tuple[str, str]], first: Array, second: Array
 ) -> Array:
-    """The state of the rows of two states. `products` names the two sums whose deviations each other field adds up."""
+    """Combine two states. `products` maps each deviation field to the two sums whose deviations it multiplies."""
     a, b, made = _read(kind, first), _read(kind, second), kind()
     if not a.count or not b.count:
         return first if a.count else second

@@ -1,8 +1,8 @@
-"""Window functions proper: row_number, rank, ntile, lag, first_value and similar ones.
+"""Window functions that are not aggregates: row_number, rank, ntile, lag, first_value and others.
 
-`window_function(name)` gives `compute(partition) -> values`: one value for each row in window order, made when it is
-asked for, as a partition may be larger than the memory. The executor sorts, finds peers and frames, and evaluates
-arguments; aggregates over windows are its own business. Source: PostgreSQL 15, src/backend/utils/adt/windowfuncs.c.
+`window_function(name)` returns `compute(partition) -> values`, which yields one value per row in window order. Values
+are produced lazily, because a partition may not fit in memory. The executor sorts, finds peers and frames, evaluates
+arguments and computes aggregates over windows. Source: PostgreSQL 15, src/backend/utils/adt/windowfuncs.c.
 """
 
 from __future__ import annotations
@@ -26,20 +26,21 @@ class Partition:
     peer_end: Sequence[int]
     """For each row, one past the last row that sorts equal to it."""
     frame: Callable[[int], Sequence[int]]
-    """The rows of a row's frame, exclusions left out, in order."""
+    """Returns the rows in a row's frame, in order, without the excluded ones."""
 
     def __len__(self) -> int:
         return len(self.args)
 
 
 Progress = tuple[Any, bool]
-"""The state of a user's aggregate, and whether it has begun."""
+"""The state of a user-defined aggregate, and whether it has been initialized."""
 
 
 class GrowingFrame:
-    """The input of a user's aggregate, as the rows that it has more than the previous frame.
+    """The input of a user-defined aggregate for one frame, stored as the rows added since the previous frame.
 
-    Each frame keeps the state after its rows, so a row is folded once in whichever order the frames are asked for.
+    Each frame caches the state after its rows, so every row is aggregated once, regardless of the order in which frames
+    are evaluated.
     """
 
     __slots__ = ("previous", "progress", "result", "rows")
@@ -50,23 +51,23 @@ class GrowingFrame:
         self.previous = previous
         self.rows = rows
         self.progress = progress
-        """The state before its `rows`, if that is known. It then has no previous frame."""
+        """The state before `rows`, if known. In that case `previous` is None."""
         self.result: tuple[Any, ...] = ()
         """The aggregate's value, once it has been computed. Peers share it."""
 
     def unfolded(self) -> tuple[Progress | None, list[GrowingFrame]]:
-        """The last known state, and the frames whose rows follow it, up to this one."""
+        """Return the last known state and the frames that follow it, up to and including this one."""
         frames = [self]
         while (previous := frames[-1].previous) is not None:
             frames.append(previous)
         return frames[-1].progress, frames[::-1]
 
     def settle(self, progress: Progress) -> None:
-        """Keep the state after its rows in their place."""
+        """Replace the frame's rows by the state that results from them."""
         self.previous, self.rows, self.progress = None, (), progress
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A copy in a file stands alone, because a chain is too deep for pickle."""
+        """Flatten the chain of frames when pickling, because it is too deep for pickle."""
         progress, frames = self.unfolded()
         return GrowingFrame, (None, [row for frame in frames for row in frame.rows], progress)
 
@@ -105,7 +106,7 @@ def _cume_dist(partition: Partition) -> Iterable[float]:
 
 
 def _ntile(partition: Partition) -> Iterable[int | None]:
-    """Buckets as equal as can be, the larger ones first; their number is the first row's argument."""
+    """Divide rows into near-equal buckets, larger ones first. The first row's argument is the bucket count."""
     total = len(partition)
     count = partition.args[0][0] if total else None
     if count is None:

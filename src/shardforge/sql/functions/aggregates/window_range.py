@@ -1,7 +1,7 @@
-"""The bounds of a window frame RANGE BETWEEN ... PRECEDING AND ... FOLLOWING, for each type of sort key.
+"""Computes window frame bounds for RANGE BETWEEN ... PRECEDING AND ... FOLLOWING, for each sort key type.
 
-A row is in the frame when its key is on the right side of a bound: the current row's value plus or minus the offset, as
-a key of the same kind. Source: PostgreSQL 15, the in_range support functions (such as in_range_date_interval).
+A bound is the current row's value plus or minus the offset, converted to a sort key. A row is in the frame if its key
+lies within the bounds. Source: PostgreSQL 15, the in_range support functions (such as in_range_date_interval).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Move = Callable[[EvalContext, Any, Any], Any]
 
 
 class RangeKey(NamedTuple):
-    """A value's key in the order, a value moved up and down by an offset, and the size of an offset."""
+    """One type's functions to get a sort key, to add or subtract an offset, and to get an offset's magnitude."""
 
     key: Callable[[Any], Any]
     up: Move
@@ -59,7 +59,7 @@ def _timetz(time: TimeTz, micros: int) -> TimeTz:
 
 _INTEGERS = RangeKey(_same, _plain(operator.add), _plain(operator.sub), _same)
 _FLOATS = RangeKey(float_sort_key, _plain(operator.add), _plain(operator.sub), _same)
-# The bound of a time of day may lie outside the day: it does not go around the clock, and days and months do not count.
+# A time-of-day bound may lie outside the day: it does not wrap around, and the offset's days and months are ignored.
 _KEYS: dict[int, RangeKey] = {
     oids.INT2: _INTEGERS,
     oids.INT4: _INTEGERS,
@@ -85,11 +85,11 @@ _INFINITIES: dict[int, tuple[Any, Any]] = {
     **dict.fromkeys((oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ), (TIMESTAMP_MINUS_INFINITY, TIMESTAMP_INFINITY)),
     oids.INTERVAL: (INTERVAL_MINUS_INFINITY, INTERVAL_INFINITY),
 }
-"""The ends of the types whose arithmetic refuses infinity less infinity. Numbers give NaN instead."""
+"""The infinities of types for which infinity minus infinity is an error. Numeric types return NaN instead."""
 
 
 class RangeBounds:
-    """Keys and bounds of the frames ordered by one type."""
+    """Computes keys and bounds for frames that are ordered by one type."""
 
     def __init__(self, type_oid: int) -> None:
         self._kind = _KEYS[type_oid]
@@ -105,18 +105,18 @@ class RangeBounds:
         return self._kind.key(value)
 
     def check(self, offset: Any) -> None:
-        """22013 for a negative offset, or one that is no number."""
+        """Raise 22013 if the offset is negative or NaN."""
         size = self._kind.size(offset)
         if size != size or size < 0:
             raise QueryError("invalid preceding or following size in window function", "22013")
 
     def bound(self, context: EvalContext, value: Any, offset: Any, *, up: bool, low: bool) -> Any:
-        """The key that lies `offset` above or below a value; `low`: rows at or above it are in the frame."""
+        """Return the key at `offset` above or below a value. `low` means that it is the frame's lower bound."""
         if self._infinities is not None and offset == INTERVAL_INFINITY:
             least, greatest = self._infinities
             if value == (least if up else greatest):
                 return self._kind.key(least if low else greatest)
         moved = (self._kind.up if up else self._kind.down)(context, value, offset)
-        if moved != moved and value == value and offset == offset:  # infinity less infinity: everything is within it
+        if moved != moved and value == value and offset == offset:  # infinity minus infinity: every value is in range
             return self._kind.key(type(value)("-inf" if low else "inf"))
         return self._kind.key(moved)

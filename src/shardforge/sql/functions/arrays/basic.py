@@ -1,7 +1,8 @@
 """Array functions that need no element comparison: shape, concatenation, subscripts and assignment.
 
-`subscript`, `slice_array`, `assign_element`, `assign_slice` and `build_nested` serve the expression
-compiler; the others are SQL functions. Comparing functions are in arrays_compare, text in arrays_text.
+The expression compiler calls `subscript`, `slice_array`, `assign_element`, `assign_slice` and `build_nested`. The
+others are SQL functions. Functions that compare elements are in `compare`, and text conversions are in `text`.
+
 Source: PostgreSQL 15, sections 8.15 and 9.19, and src/backend/utils/adt/arrayfuncs.c.
 """
 
@@ -36,7 +37,7 @@ Bound = int | None
 
 
 def build_nested(arrays: Sequence[Array | None]) -> Array:
-    """ARRAY[a, b, ...] of arrays."""
+    """Evaluate ARRAY[a, b, ...] where the elements are arrays."""
     full = [a for a in arrays if a is not None and a.dims]
     if not full:
         return EMPTY
@@ -57,10 +58,10 @@ def _stack(arrays: Sequence[Array]) -> Array:
 
 
 def subscript(value: Any, indices: Sequence[Any]) -> Any:
-    """array[i][j]...: NULL outside the bounds, or with the wrong number of subscripts."""
+    """Evaluate array[i][j].... Returns NULL if out of bounds or if the number of subscripts is wrong."""
     if value is None or None in indices:
         return None
-    if not isinstance(value, Array):  # a vector, or a geometric value: they count from 0
+    if not isinstance(value, Array):  # vectors and geometric values are subscripted from 0
         return value[indices[0]] if len(indices) == 1 and 0 <= indices[0] < len(value) else None
     if len(indices) != len(value.dims):
         return None
@@ -73,7 +74,7 @@ def subscript(value: Any, indices: Sequence[Any]) -> Any:
 
 
 def slice_array(array: Array | None, bounds: Sequence[tuple[Bound, Bound]]) -> Array | None:
-    """array[l:u]...: None for a bound left out."""
+    """Evaluate array[l:u].... An omitted bound is None."""
     if array is None:
         return None
     if not array.dims or len(bounds) > len(array.dims):
@@ -100,7 +101,7 @@ def _offset(where: Sequence[int], dims: Sequence[int]) -> int:
 
 
 def _offsets(ranges: Sequence[range], dims: Sequence[int], outer: int = 0) -> Iterator[int]:
-    """The offsets of a slice's elements, in order. `outer` is the position in the dimensions before these."""
+    """Yield the offsets of a slice's elements in order. `outer` is the offset within the outer dimensions."""
     for index in each(ranges[0]):
         if len(ranges) == 1:
             yield outer * dims[0] + index
@@ -109,7 +110,7 @@ def _offsets(ranges: Sequence[range], dims: Sequence[int], outer: int = 0) -> It
 
 
 def assign_element(array: Array | None, indices: Sequence[int | None], value: Any) -> Array:
-    """The array after array[i]... = value. A one-dimensional array grows, with NULLs in between."""
+    """Return the array after array[i]... = value. A one-dimensional array is extended with NULLs if needed."""
     if any(index is None for index in indices):
         raise QueryError("array subscript in assignment must not be null", "22004")
     where = [index for index in indices if index is not None]
@@ -126,12 +127,12 @@ def assign_element(array: Array | None, indices: Sequence[int | None], value: An
 
 
 def _overwritten(elements: Sequence[Any], start: int, run: Sequence[Any]) -> Sequence[Any]:
-    """The elements with `run` in the place of those from `start` on. It may reach beyond either end."""
+    """Overwrite the elements from `start` with `run`, which may extend beyond either end."""
     return in_a_row(elements[: max(start, 0)], run, elements[max(start + len(run), 0) :])
 
 
 def _with_run(array: Array, low: int, run: Sequence[Any]) -> Array:
-    """A one-dimensional array with `run` from subscript `low` on. NULLs fill a gap between them."""
+    """Write `run` into a one-dimensional array at subscript `low`, filling any gap with NULLs."""
     lower, size = array.lower[0], len(array.elements)
     start, stop = min(low, lower), max(low + len(run), lower + size)
     check_size((stop - start,))
@@ -170,7 +171,7 @@ def assign_slice(array: Array | None, bounds: Sequence[tuple[Bound, Bound]], sou
 
 
 def _changed(elements: Sequence[Any], changes: Iterator[tuple[int, Any]]) -> Iterator[Any]:
-    """The elements, with other values at some offsets, which come in order."""
+    """Yield the elements with `changes` applied. The changes are (offset, value) pairs in offset order."""
     offset, value = next(changes)
     for at, element in enumerate(elements):
         if at == offset:
@@ -251,7 +252,7 @@ def _one_dimensional(array: Array) -> None:
 
 @implements("array_append")
 def array_append(array: Array | None, value: Any) -> Array:
-    """The array with one more element at its end."""
+    """Append an element."""
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
@@ -260,7 +261,7 @@ def array_append(array: Array | None, value: Any) -> Array:
 
 @implements("array_prepend")
 def array_prepend(value: Any, array: Array | None) -> Array:
-    """The array with one more element before its first."""
+    """Prepend an element."""
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
@@ -307,7 +308,7 @@ def _concatenate(a: Array, b: Array) -> Array:
 
 @implements("array_fill")
 def array_fill(value: Any, dims: Array | None) -> Array:
-    """An array of equal elements."""
+    """Return an array filled with one value."""
     return array_fill_with_lower_bounds(value, dims, Array(repeated(1, _count(dims))))
 
 
@@ -317,7 +318,7 @@ def _count(array: Array | None) -> int:
 
 @implements("array_fill_with_lower_bounds")
 def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | None) -> Array:
-    """An array of equal elements with given bounds."""
+    """Return an array filled with one value, with the given lower bounds."""
     if dims is None or lower is None:
         raise QueryError("dimension array or low bound array cannot be null", "22004")
     for given in (dims, lower):
@@ -366,7 +367,7 @@ def generate_subscripts(array: Array, dimension: int) -> Iterator[int]:
 
 @implements("generate_subscripts")
 def generate_subscripts_either_way(array: Array, dimension: int, backward: bool) -> Iterator[int]:
-    """The subscripts of a dimension, perhaps from the last."""
+    """Return the subscripts of a dimension, optionally in reverse order."""
     if not 0 < dimension <= len(array.dims):
         return iter(())
     lower = array.lower[dimension - 1]

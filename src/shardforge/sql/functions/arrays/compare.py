@@ -1,7 +1,7 @@
 """Array functions that compare elements: equality, order, containment, search, and ANY/ALL.
 
-Elements compare by their type's sort key. In `=` and `<` NULL elements are equal and last; in containment and
-overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
+Elements are compared by their type's sort key. For `=` and `<`, NULL elements equal each other and sort last. For
+containment and overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shardforge.sql.types.values import Array
 Key = Callable[[Any], Any]
 
 _SHORT: Final = 16
-"""So few elements are compared with each other sooner than a set of them is made."""
+"""Up to this many elements, pairwise comparison is faster than building a set."""
 
 
 def element_key(array_oid: int) -> Key:
@@ -37,7 +37,7 @@ def _identity(value: Any) -> Any:
 
 
 def _order(key: Key, a: Array, b: Array) -> int:
-    """Compare as the keys of `array_sort_key` do, giving a sign. The keys are not built, as arrays may be long."""
+    """Return -1, 0 or 1 in `array_sort_key` order, without building the keys, because arrays may be long."""
     for x, y in zip(each(a.elements), b.elements, strict=False):
         if x is y:
             continue
@@ -134,7 +134,7 @@ def array_overlap(arg_types: tuple[int, ...], _result_type: int) -> Callable[...
 
 
 def _matcher(key: Key, wanted: Any) -> Callable[[Any], bool]:
-    """Whether an element is `wanted`; NULL is NULL."""
+    """Return a predicate that tests whether an element equals `wanted`. NULL matches NULL."""
     if wanted is None:
         return lambda item: item is None
     target = key(wanted)
@@ -159,7 +159,7 @@ def array_position(arg_types: tuple[int, ...], _result_type: int) -> Callable[..
 
 @implements("array_position_start", typed=True)
 def array_position_start(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int | None]:
-    """The subscript of an element's first occurrence from a subscript on."""
+    """Return the subscript of an element's first occurrence at or after a given subscript."""
     key = element_key(arg_types[0])
 
     def call(array: Array | None, wanted: Any, start: int | None) -> int | None:
@@ -207,12 +207,12 @@ def array_positions(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
 
 @implements("array_remove", typed=True)
 def array_remove(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array | None]:
-    """The array without an element."""
+    """Remove every occurrence of an element."""
     return removing_by(element_key(arg_types[0]))
 
 
 def removing_by(key: Key) -> Callable[..., Array | None]:
-    """`array_remove` for elements that are equal where their keys are."""
+    """Build an `array_remove` that compares elements by `key`."""
 
     def call(array: Array | None, unwanted: Any) -> Array | None:
         if array is None:
@@ -228,12 +228,12 @@ def removing_by(key: Key) -> Callable[..., Array | None]:
 
 @implements("array_replace", typed=True)
 def array_replace(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array | None]:
-    """The array with one element in place of another."""
+    """Replace every occurrence of one element by another."""
     return replacing_by(element_key(arg_types[0]))
 
 
 def replacing_by(key: Key) -> Callable[..., Array | None]:
-    """`array_replace` for elements that are equal where their keys are."""
+    """Build an `array_replace` that compares elements by `key`."""
 
     def call(array: Array | None, old: Any, new: Any) -> Array | None:
         if array is None:
@@ -247,7 +247,7 @@ def replacing_by(key: Key) -> Callable[..., Array | None]:
 
 @implements("width_bucket_array", typed=True)
 def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
-    """width_bucket: the number of sorted thresholds that a value has reached."""
+    """width_bucket: count the sorted thresholds that are less than or equal to a value."""
     key = element_key(arg_types[1])
 
     def call(value: Any, thresholds: Array) -> int:

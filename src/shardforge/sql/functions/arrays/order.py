@@ -24,7 +24,7 @@ def _length(array: Array) -> int:
 
 
 def _picked(array: Array, places: Iterable[int]) -> Array:
-    """The array of the items at these places. An item is an element, or all that lies below one first subscript."""
+    """Return the items at these positions of the first dimension. An item is an element or a subarray."""
     width, elements = prod(array.dims[1:]), array.elements
     taken = frozen(elements[at] for place in places for at in range(place * width, (place + 1) * width))
     return Array(taken, (len(taken) // width, *array.dims[1:]), array.lower) if taken else EMPTY
@@ -32,12 +32,12 @@ def _picked(array: Array, places: Iterable[int]) -> Array:
 
 @implements("array_reverse")
 def array_reverse(array: Array) -> Array:
-    """The items from the last to the first."""
+    """Reverse the order of the items."""
     return _picked(array, range(_length(array))[::-1])
 
 
 def _drawn(random: Random, length: int, count: int) -> Iterator[int]:
-    """Different places by chance. `Random.sample` would not yield."""
+    """Draw `count` distinct random positions. `Random.sample` is avoided because it never yields to other tasks."""
     places = Pile(each(range(length)))
     for done in range(count):
         chosen = random.randrange(done, length)
@@ -53,7 +53,7 @@ def array_shuffle(context: EvalContext, array: Array) -> Array:
 
 @implements("array_sample", context=True)
 def array_sample(context: EvalContext, array: Array, count: int) -> Array:
-    """So many of the items, by chance. Their subscripts begin at 1."""
+    """Return `count` randomly chosen items, with subscripts that start at 1."""
     if not 0 <= count <= _length(array):
         raise QueryError(f"sample size must be between 0 and {_length(array)}", "22023")
     sample = _picked(array, _drawn(context.random, _length(array), count))
@@ -76,11 +76,11 @@ def _sorted_places(array: Array, oid: int, descending: bool = False, nulls_first
 
 @implements("array_sort", "array_sort_order", "array_sort_order_nulls_first", typed=True)
 def array_sort(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array]:
-    """The items in their order."""
+    """Sort the items."""
     return lambda array, *options: _picked(array, _sorted_places(array, arg_types[0], *options))
 
 
 def array_sort_in(order: Order, oid: int) -> Callable[..., Array]:
-    """`array_sort` in an order of texts."""
+    """Build an `array_sort` for a text ordering."""
     keys_of = value_key(order, oid)
     return lambda array, *options: _picked(array, _sorted_places(keys_of(array), key_type(oid), *options))

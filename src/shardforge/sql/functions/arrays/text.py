@@ -26,7 +26,7 @@ def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: st
 
 @implements("array_to_text", context=True, typed=True)
 def array_to_string(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
-    """The elements' text with a separator between, NULLs left out."""
+    """Join the elements' text with a separator, skipping NULLs."""
     element = types.type_by_oid(arg_types[0]).element
 
     def call(ctx: EvalContext, array: Array, separator: str) -> str:
@@ -37,7 +37,7 @@ def array_to_string(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
 
 @implements("array_to_text_null", context=True, typed=True)
 def array_to_string_null(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Any]:
-    """The elements' text with a separator between and a text for NULL."""
+    """Join the elements' text with a separator, writing `null` for NULLs."""
     element = types.type_by_oid(arg_types[0]).element
 
     def call(ctx: EvalContext, array: Array | None, separator: str | None, null: str | None) -> str | None:
@@ -63,23 +63,23 @@ def _split(text: str, separator: str | None, null: str | None) -> Iterable[str |
 
 @implements("text_to_array")
 def string_to_array(text: str | None, separator: str | None) -> Array | None:
-    """Text cut at each separator; a NULL separator cuts between characters."""
+    """Split text at each separator. A NULL separator splits it into characters."""
     return string_to_array_null(text, separator, None)
 
 
 @implements("text_to_array_null")
 def string_to_array_null(text: str | None, separator: str | None, null: str | None) -> Array | None:
-    """Text cut at each separator, with a text that means NULL."""
+    """Split text at each separator. Fields equal to `null` become NULL."""
     return None if text is None else Array(_split(text, separator, null))
 
 
 @implements("text_to_table")
 def string_to_table(text: str | None, separator: str | None) -> Sequence[str | None]:
-    """Text cut at each separator, as rows."""
+    """Split text into rows at each separator."""
     return string_to_table_null(text, separator, None)
 
 
 @implements("text_to_table_null")
 def string_to_table_null(text: str | None, separator: str | None, null: str | None) -> Sequence[str | None]:
-    """Text cut at each separator, as rows, with a text that means NULL."""
+    """Split text into rows at each separator. Fields equal to `null` become NULL."""
     return frozen(_split(text or "", separator, null))

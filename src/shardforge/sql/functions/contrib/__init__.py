@@ -1,5 +1,5 @@
-"""Functions of extensions. A module has its extension's name, and the `pgp` modules belong to pgcrypto.
+"""Functions of extensions. Each module is named after its extension; the `pgp` modules belong to pgcrypto.
 
-These functions are always registered. The binder decides whether a name may mean one of them, by the database's
-extensions and the search path (`bind.extensions`).
+These functions are always registered. The binder decides whether a name resolves to one of them, based on the
+database's installed extensions and the search path (`bind.extensions`).
 """

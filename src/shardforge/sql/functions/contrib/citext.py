@@ -1,4 +1,4 @@
-"""Extension citext: comparison, matching and taking apart without regard to case.
+"""Extension citext: case-insensitive comparison, matching and splitting.
 
 Source: PostgreSQL 15, contrib/citext.
 """
@@ -73,7 +73,7 @@ def strpos(text: str, part: str) -> int:
 
 
 def _fields(text: str, delimiter: str) -> Iterator[str]:
-    """The parts of a text between the places of a delimiter in any case."""
+    """Split text at a delimiter, ignoring case."""
     if not delimiter:
         yield from chain([""], each(text), [""])
         return
@@ -99,7 +99,7 @@ def split_part(text: str, delimiter: str, number: int) -> str | None:
 
 @implements("translate(citext,citext,text)")
 def translate(text: str, old: str, new: str) -> str:
-    """Text with characters of `old`, in both cases, replaced by those of `new` at the same place."""
+    """Replace each character of `old`, in either case, by the character at the same position in `new`."""
     table: dict[str, str] = {}
     for place, char in enumerate(each(old)):
         for either in (lower(char), upper(char)):

@@ -28,7 +28,7 @@ def _items(array: Array) -> Sequence[float]:
     return array.elements
 
 
-# ---------------------------------------------------------------- making them
+# ---------------------------------------------------------------- constructors
 
 implements("cube_f8")(lambda x: ((x,),))
 implements("cube_f8_f8")(lambda a, b: cube_of((a,), (b,)))
@@ -55,7 +55,7 @@ def cube_of_arrays(one: Array, other: Array) -> Cube:
 
 @implements("cube_c_f8_f8")
 def extended(cube: Cube, a: float, b: float) -> Cube:
-    """The cube with one dimension more."""
+    """Add a dimension to a cube."""
     if len(cube[0]) >= DIMENSIONS_MAX:
         raise _too_many("can't extend cube")
     if len(cube) == 1 and a == b:
@@ -84,7 +84,10 @@ def cube_subset(cube: Cube, places: Array) -> Cube:
 
 @implements("cube_enlarge")
 def cube_enlarge(cube: Cube, radius: float, dimensions: int) -> Cube:
-    """The cube with its sides moved out, in at least so many dimensions; or in, but not past each other."""
+    """Move a cube's sides outwards by `radius`, in at least `dimensions` dimensions.
+
+    A negative radius moves them inwards, but never past each other.
+    """
     count = min(dimensions, DIMENSIONS_MAX) if radius > 0 else 0
     low: list[float] = []
     high: list[float] = []
@@ -113,7 +116,7 @@ implements("cube_ur_coord")(lambda cube, dimension: _limit(cube, dimension, 1))
 
 @implements("cube_coord")
 def cube_coord(cube: Cube, place: int) -> float:
-    """A coordinate of the first corner, or behind them of the second."""
+    """Return a coordinate by position. The first corner's coordinates are numbered before the second's."""
     count = len(cube[0])
     if not 0 < place <= 2 * count:
         raise QueryError(f"cube index {place} is out of bounds", "2202E")
@@ -122,7 +125,7 @@ def cube_coord(cube: Cube, place: int) -> float:
 
 @implements("cube_coord_llur")
 def cube_coord_llur(cube: Cube, place: int) -> float:
-    """The least coordinate (1, 3, ...) or the greatest (2, 4, ...) of a dimension; negated for a negative place."""
+    """Return a dimension's lower (1, 3, ...) or upper (2, 4, ...) bound, negated if the index is negative."""
     if place == 0:
         raise QueryError("zero cube index is not defined", "2202E")
     dimension, side = divmod(abs(place) - 1, 2)
@@ -146,7 +149,7 @@ def _pairs(a: Cube, b: Cube) -> list[tuple[tuple[float, float], tuple[float, flo
 
 @implements("cube_contains")
 def cube_contains(outer: Cube, inner: Cube) -> bool:
-    """Whether a cube lies in another one. What only the outer one has of dimensions does not count."""
+    """Whether `outer` contains `inner`. Dimensions that only `outer` has are ignored."""
     common = min(len(outer[0]), len(inner[0]))
     if any(corner[place] != 0 for corner in inner for place in range(common, len(inner[0]))):
         return False
@@ -163,14 +166,14 @@ def _between(low: Sequence[float], high: Sequence[float]) -> Cube:
 
 @implements("cube_union")
 def cube_union(a: Cube, b: Cube) -> Cube:
-    """The smallest cube around both."""
+    """The smallest cube that contains both."""
     pairs = _pairs(a, b)
     return _between([min(one[0], other[0]) for one, other in pairs], [max(one[1], other[1]) for one, other in pairs])
 
 
 @implements("cube_inter")
 def cube_inter(a: Cube, b: Cube) -> Cube:
-    """The intersection of two cubes; inside out where they do not overlap."""
+    """The intersection of two cubes. Its bounds are inverted in dimensions where they do not overlap."""
     pairs = _pairs(a, b)
     return _between([max(one[0], other[0]) for one, other in pairs], [min(one[1], other[1]) for one, other in pairs])
 
@@ -184,14 +187,14 @@ def _gaps(a: Cube, b: Cube) -> Corner:
 def cube_distance(a: Cube, b: Cube) -> float:
     """The distance between two cubes."""
     total = 0.0
-    for gap in _gaps(a, b):  # one by one: `sum` and `hypot` round otherwise
+    for gap in _gaps(a, b):  # add one by one, because `sum` and `hypot` round differently
         total += gap * gap
     return math.sqrt(total)
 
 
 @implements("distance_taxicab")
 def distance_taxicab(a: Cube, b: Cube) -> float:
-    """The way along the axes."""
+    """The taxicab (Manhattan) distance between two cubes."""
     total = 0.0
     for gap in _gaps(a, b):
         total += gap

@@ -1,6 +1,7 @@
-"""Functions of extension earthdistance: places on the earth as cubes, and distances between them.
+"""Extension earthdistance: locations on the Earth represented as cubes, and distances between them.
 
-Values of the domain `earth` are cubes here. What takes such a value checks that it is one.
+Values of the domain `earth` are plain cubes here, so each function that takes one checks the domain's constraints.
+
 Source: PostgreSQL 15, contrib/earthdistance/{earthdistance.c,earthdistance--1.1.sql}.
 """
 
@@ -25,7 +26,7 @@ implements("earth()")(lambda: RADIUS)
 
 
 def _place(cube: Cube) -> Cube:
-    """Raises: 23514 for a cube that is no place on the earth."""
+    """Check that a cube is a point on the Earth's surface. Raises: 23514."""
     broken = ""
     if len(cube[0]) > 3:
         broken = "not_3d"
@@ -40,7 +41,7 @@ def _place(cube: Cube) -> Cube:
 
 @implements("ll_to_earth(double precision,double precision)")
 def ll_to_earth(latitude: float, longitude: float) -> Cube:
-    """The place with these degrees."""
+    """Return the location with this latitude and longitude in degrees."""
     if math.isinf(latitude) or math.isinf(longitude):
         raise out_of_domain()
     north, east = radians(latitude), radians(longitude)
@@ -67,7 +68,7 @@ def longitude_of(place: Cube) -> float:
 
 @implements("sec_to_gc(double precision)")
 def along_surface(straight: float) -> float:
-    """The way along the surface for one through the earth."""
+    """Convert a straight-line (secant) distance to a great-circle distance."""
     if straight < 0:
         return 0.0
     share = straight / (2 * RADIUS)
@@ -76,7 +77,7 @@ def along_surface(straight: float) -> float:
 
 @implements("gc_to_sec(double precision)")
 def straight_way(along: float) -> float:
-    """The way through the earth for one along its surface."""
+    """Convert a great-circle distance to a straight-line (secant) distance."""
     if along < 0:
         return 0.0
     return 2 * RADIUS if along / RADIUS > math.pi else 2 * RADIUS * math.sin(along / (2 * RADIUS))

@@ -1,4 +1,4 @@
-"""Extensions fuzzystrmatch and unaccent: texts that are spelled alike, and letters without their accents.
+"""Extensions fuzzystrmatch and unaccent: approximate string matching and accent removal.
 
 Source: PostgreSQL 15, contrib/{fuzzystrmatch,unaccent}.
 """
@@ -39,7 +39,7 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
 
 @implements("levenshtein_less_equal")
 def levenshtein_less_equal(source: str, target: str, most: int) -> int:
-    """The edit distance up to `most`; beyond that, some larger number."""
+    """Return the edit distance if it is at most `most`, and otherwise some larger number."""
     return _limited(levenshtein(source, target), most)
 
 
@@ -57,7 +57,7 @@ def _limited(found: int, most: int) -> int:
 
 @implements("soundex")
 def soundex(text: str) -> str:
-    """A letter and three digits, alike for names that sound alike."""
+    """Return the Soundex code: a letter and three digits that are equal for similar-sounding names."""
     found = last = ""
     for piece in sliced.slices(text, sliced.STRETCH):
         for letter in piece.upper():

@@ -28,7 +28,7 @@ from shardforge.sql.types.values import Array, Record
 _NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z", re.ASCII)
 
 
-# ---------------------------------------------------------------- making
+# ---------------------------------------------------------------- constructors
 
 
 @implements("hstore_from_text")
@@ -49,7 +49,7 @@ def _not_null(key: str | None) -> str:
 
 @implements("hstore_from_arrays")
 def from_arrays(keys: Array | None, values: Array | None) -> Hstore | None:
-    """Names and their texts. Raises: 2202E, 22004."""
+    """Build an hstore from an array of keys and an array of values. Raises: 2202E, 22004."""
     if keys is None:
         return None
     items = repeated(None, len(keys.elements)) if values is None else values.elements
@@ -74,7 +74,7 @@ def from_array(items: Array) -> Hstore:
 
 @implements("hstore_from_record", context=True)
 def from_record(context: EvalContext, row: Record | None) -> Hstore | None:
-    """The fields of a row, as texts."""
+    """Build an hstore from a row's field names and text values."""
     if row is None:
         return None
     names = row.names or tuple(f"f{number}" for number in range(1, len(row) + 1))
@@ -86,7 +86,7 @@ def from_record(context: EvalContext, row: Record | None) -> Hstore | None:
 
 @implements("hstore_populate_record", context=True, typed=True)
 def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..., Record | None]:
-    """A row with the fields that an hstore has keys for read from its values. Raises: 42804."""
+    """Set each field of a row that matches an hstore key to that key's value. Raises: 42804."""
     del result_type
     oid = arg_types[0]
     if oid != oids.RECORD and not is_row_type(oid):
@@ -113,7 +113,7 @@ def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..
     return populated
 
 
-# ---------------------------------------------------------------- asking
+# ---------------------------------------------------------------- lookups
 
 
 def _by_name(value: Hstore) -> dict[str, str | None]:
@@ -122,20 +122,20 @@ def _by_name(value: Hstore) -> dict[str, str | None]:
 
 @implements("hstore_fetchval")
 def fetch(value: Hstore, key: str) -> str | None:
-    """The text under a name."""
+    """Return the value of a key."""
     return _by_name(value).get(key)
 
 
 @implements("hstore_slice_to_array")
 def slice_array(value: Hstore, keys: Array) -> Array:
-    """The texts under names."""
+    """Return the values of the given keys."""
     known = _by_name(value)
     return Array(map(known.get, each(keys.elements)), keys.dims, keys.lower)
 
 
 @implements("hstore_slice_to_hstore")
 def slice_pairs(value: Hstore, keys: Array) -> Hstore:
-    """The pairs with these names."""
+    """Return the pairs with the given keys."""
     wanted = keys.members(None)
     return frozen(pair for pair in each(value) if pair[0] in wanted)
 
@@ -156,7 +156,7 @@ def contains(value: Hstore, other: Hstore) -> bool:
 
 implements("hstore_contained")(lambda value, other: contains(other, value))
 
-# ---------------------------------------------------------------- changing
+# ---------------------------------------------------------------- modification
 
 implements("hstore_concat")(lambda value, other: hstore_of(chain(other, value)))
 implements("hstore_delete")(lambda value, key: frozen(pair for pair in each(value) if pair[0] != key))
@@ -176,7 +176,7 @@ def without_pairs(value: Hstore, other: Hstore) -> Hstore:
     return frozen(pair for pair in each(value) if unwanted.get(pair[0], False) != pair[1])
 
 
-# ---------------------------------------------------------------- taking apart
+# ---------------------------------------------------------------- conversion
 
 implements("hstore_akeys")(lambda value: Array(map(operator.itemgetter(0), value)))
 implements("hstore_avals")(lambda value: Array(map(operator.itemgetter(1), value)))
@@ -187,7 +187,7 @@ implements("hstore_to_array")(lambda value: Array(chain.from_iterable(value)))
 
 @implements("hstore_to_matrix")
 def to_matrix(value: Hstore) -> Array:
-    """Rows of a name and its text."""
+    """Return a two-dimensional array of key/value rows."""
     return Array((text for pair in each(value) for text in pair), (len(value), 2), (1, 1)) if value else Array(())
 
 
@@ -219,7 +219,7 @@ def _json(value: Hstore, text_of: Callable[[str | None], str]) -> str:
 
 @implements("hstore_to_json")
 def as_json(value: Hstore) -> str:
-    """An object of texts."""
+    """Return the hstore as a json object with string values."""
     return _json(value, _json_text)
 
 
@@ -234,7 +234,7 @@ implements("hstore_to_jsonb_loose")(
     lambda value: Jsonb(object_of(list_of((key, _loose(item)) for key, item in each(value))))
 )
 
-# ---------------------------------------------------------------- comparing
+# ---------------------------------------------------------------- comparison
 
 implements("hstore_eq")(operator.eq)
 implements("hstore_ne")(operator.ne)
@@ -243,7 +243,7 @@ implements("hstore_ne")(operator.ne)
 def _ordered(compare: Callable[[Any, Any], Any]) -> Callable[[Hstore, Hstore], Any]:
     def compared(value: Hstore, other: Hstore) -> Any:
         key = sort_key(oids.HSTORE)
-        assert key is not None, "hstore has an order of its own"
+        assert key is not None, "hstore has a sort key"
         return compare(key(value), key(other))
 
     return compared

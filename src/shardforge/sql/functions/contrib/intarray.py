@@ -1,4 +1,4 @@
-"""Extension intarray: arrays of integers without NULLs, as lists and as sets.
+"""Extension intarray: list and set operations on integer arrays without NULLs.
 
 Source: PostgreSQL 15, contrib/intarray/_int_op.c.
 """
@@ -23,7 +23,7 @@ def _has_nulls() -> QueryError:
 
 
 def _members(array: Array) -> Collection[int]:
-    """Raises: 22004."""
+    """Return the set of elements. Raises: 22004 if any is NULL."""
     found = array.members(None)
     if None in found:
         raise _has_nulls()
@@ -31,7 +31,7 @@ def _members(array: Array) -> Collection[int]:
 
 
 def _items(array: Array) -> Sequence[int]:
-    """Raises: 22004."""
+    """Return the elements. Raises: 22004 if any is NULL."""
     if None in array.elements:
         raise _has_nulls()
     return array.elements
@@ -42,7 +42,7 @@ def _sorted(numbers: Collection[int], *, descending: bool = False) -> Sequence[i
 
 
 def _among(one: Array, other: Array, *, wanted: bool = True) -> Iterator[int]:
-    """The numbers of one array that are in the other, or those that are not. Raises: 22004."""
+    """Yield the elements of `one` that are in `other`, or that are not if `wanted` is False. Raises: 22004."""
     theirs = _members(other)
     return (number for number in _items(one) if (number in theirs) is wanted)
 
@@ -72,7 +72,7 @@ implements("intarray_push_array")(lambda one, other: Array(in_a_row(_items(one),
 
 @implements("sort")
 def sort(array: Array, direction: str = "asc") -> Array:
-    """The array in order, in the shape that it has. Raises: 22023."""
+    """Sort the elements, preserving the array's shape. Raises: 22023."""
     items, direction = _items(array), abridged(direction).lower()
     if len(items) > 1 and direction not in ("asc", "desc"):
         raise QueryError('second parameter must be "ASC" or "DESC"', "22023")
@@ -103,7 +103,7 @@ def idx(array: Array, number: int) -> int:
 
 @implements("subarray")
 def subarray(array: Array, start: int, length: int = 0) -> Array:
-    """A part. A negative start counts from the end, and a negative length leaves out that many at the end."""
+    """Return a subarray. A negative start counts from the end, and a negative length omits trailing elements."""
     items = _items(array)
     first = start - 1 if start > 0 else start + len(items) if start < 0 else 0
     end = len(items) + length if length <= 0 else first + length

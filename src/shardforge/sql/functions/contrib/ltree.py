@@ -19,7 +19,7 @@ def _labels(path: str) -> list[str]:
 
 
 def _dotted(path: str) -> str:
-    """The path with a dot behind each label."""
+    """Return the path with a dot after each label."""
     return f"{path}." if path else ""
 
 
@@ -30,7 +30,7 @@ implements("ltree_cmp")(lambda one, other: (one > other) - (one < other))
 
 @implements("ltree_isparent")
 def is_parent(path: str, other: str) -> bool:
-    """Whether the other path is this one, or below it."""
+    """Whether `other` equals `path` or is a descendant of it."""
     return _dotted(other).startswith(_dotted(path))
 
 
@@ -62,13 +62,13 @@ def _cut(labels: Sequence[str], start: int, end: int) -> str:
 
 @implements("subltree")
 def subltree(path: str, start: int, end: int) -> str:
-    """The labels from one place to before another. Raises: 22023."""
+    """Return the labels from `start` up to but excluding `end`. Raises: 22023."""
     return _cut(_labels(path), start, end)
 
 
 @implements("subpath")
 def subpath(path: str, offset: int, length: int | None = None) -> str:
-    """The labels from an offset on; negative numbers count from the end. Raises: 22023."""
+    """Return the labels starting at an offset. Negative numbers count from the end. Raises: 22023."""
     labels = _labels(path)
     start = offset if offset >= 0 else len(labels) + offset
     if length is None:
@@ -89,7 +89,7 @@ def index(path: str, part: str, offset: int = 0) -> int:
 
 @implements("lca")
 def lca(*paths: str) -> str | None:
-    """The longest path above all of these."""
+    """Return the longest common ancestor of the paths."""
     if not paths:
         return None
     every = [_labels(path) for path in paths]
@@ -120,7 +120,7 @@ def _fulfils(path: str, query: str) -> bool:
 
 
 def _with_arrays(name: str, backwards: str, test: Callable[[str, Any], bool]) -> None:
-    """An operator, its commutator, and both over an array of paths."""
+    """Register an operator, its commutator, and the variants of both for an array of paths."""
     implements(name)(test)
     implements(backwards)(lambda query, path: test(path, query))
     any_of = _any(test)

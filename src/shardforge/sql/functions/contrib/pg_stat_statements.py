@@ -1,7 +1,8 @@
-"""Extension pg_stat_statements, with the metrics of the whole cluster.
+"""Extension pg_stat_statements, backed by cluster-wide metrics.
 
-Only statements that clients send are counted. The time of planning is a part of the first call's, and what PostgreSQL
-counts in blocks is 0.
+Only top-level statements sent by clients are counted. Planning time is included in the first call's execution time, and
+all block counters are 0.
+
 Source: PostgreSQL 15, contrib/pg_stat_statements.
 """
 
@@ -43,14 +44,14 @@ def pg_stat_statements(context: EvalContext, show_text: bool) -> list[tuple[Any,
 
 @implements("pg_stat_statements_info", context=True)
 def pg_stat_statements_info(context: EvalContext) -> tuple[int, int]:
-    """How often rare statements were dropped, and since when statements are counted."""
+    """Return the number of evictions of rarely used statements, and the time of the last reset."""
     counted = _counted(context)
     return counted.evictions, counted.reset_us - UNIX_EPOCH_TO_2000_US
 
 
 @implements("pg_stat_statements_reset_1_7", context=True)
 def pg_stat_statements_reset(context: EvalContext, role_id: int, database_id: int, query_id: int) -> str:
-    """Forget the statements of a role, a database and an id; 0 stands for all."""
+    """Reset the statistics that match a role, a database and a query id. 0 matches everything."""
     check_call("pg_stat_statements_reset", context.session.access)
     snapshot = context.catalog.snapshot
     role = next((one.name for one in snapshot.roles() if one.id == role_id), "")

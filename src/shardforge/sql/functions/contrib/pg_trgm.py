@@ -1,4 +1,4 @@
-"""Extension pg_trgm: how alike two texts are, by the three-letter pieces of their words.
+"""Extension pg_trgm: text similarity based on trigrams, which the code calls pieces.
 
 Source: PostgreSQL 15, contrib/pg_trgm/trgm_op.c.
 """
@@ -36,7 +36,7 @@ _REGEX_PART: Final = re.compile(
      (?P<times>(?:[*+?]|\{[0-9]+(?:,[0-9]*)?\})\??)?""",
     re.VERBOSE,
 )
-"""An anchor, a bar, or one character with its quantifier."""
+"""Matches an anchor, an alternation bar, or one character with its quantifier."""
 _LIMITS: Final = {
     "pg_trgm.similarity_threshold": 0.3,
     "pg_trgm.word_similarity_threshold": 0.6,
@@ -45,7 +45,7 @@ _LIMITS: Final = {
 
 
 class _Words(NamedTuple):
-    """The rules by which a text is cut into words."""
+    """The rules for splitting text into words."""
 
     fold: Callable[[str], str]
     word: re.Pattern[str]
@@ -55,7 +55,11 @@ class _Words(NamedTuple):
 
 @cache
 def _rules(*, former: bool) -> _Words:
-    """`former`: those of indexes up to release 0.6.0, which keep U+0130 and end a word at a vowel sign."""
+    """Return the word-splitting rules.
+
+    `former` selects the rules of indexes created up to release 0.6.0, which preserve U+0130 and end a word at a vowel
+    sign.
+    """
     if former:
         letter, other = r"[^\W_]", r"[\W_]"
     else:
@@ -65,7 +69,7 @@ def _rules(*, former: bool) -> _Words:
 
 
 def words_of(text: str, *, former: bool = False) -> Iterator[str]:
-    """The words of a text, without regard to case."""
+    """Yield the case-folded words of a text."""
     rules = _rules(former=former)
     text, end = rules.fold(text), 0
     if len(text) <= sliced.SMALL:
@@ -78,7 +82,7 @@ def words_of(text: str, *, former: bool = False) -> Iterator[str]:
 
 
 def pieces_of(word: str) -> Iterable[str]:
-    """The pieces of a word, in order. Only the first has a blank in its middle, and only the last at its end."""
+    """Return a word's trigrams in order. Only the first has a blank in the middle; only the last ends in one."""
     if len(word) <= ROWS:
         padded = f"  {word} "
         return [padded[at : at + 3] for at in range(len(word) + 1)]
@@ -92,12 +96,12 @@ def _all_pieces(text: str) -> Iterator[str]:
 
 @lru_cache(maxsize=1024)
 def trigrams(text: str) -> frozenset[str]:
-    """The different pieces of a text."""
+    """Return the distinct trigrams of a text."""
     return frozenset(_all_pieces(text))
 
 
 def fixed_words(pattern: str, *, former: bool) -> Iterator[tuple[str, bool, bool]]:
-    """The words in a LIKE pattern, each with whether it surely begins, and ends, there."""
+    """Yield each literal word of a LIKE pattern, and whether its start and end are definite word boundaries."""
     rules = _rules(former=former)
     escaped = list(_characters(rules.fold(pattern)))
     text = "".join("\0" if wild else char for char, wild in escaped)
@@ -107,9 +111,10 @@ def fixed_words(pattern: str, *, former: bool) -> Iterator[tuple[str, bool, bool
 
 
 def like_patterns(regex: str, *, any_case: bool) -> list[str] | None:
-    """LIKE patterns of which each match of a regular expression matches one; None: it has groups, options or the like.
+    """Convert a regular expression to LIKE patterns such that every match satisfies at least one of them.
 
-    With `any_case` they are for ILIKE. The cases of letters beyond ASCII differ there, so these become wildcards.
+    Returns None if the expression uses groups, options or other unsupported syntax. With `any_case` the patterns are
+    meant for ILIKE, which folds non-ASCII letters differently, so those letters become wildcards.
     """
     if len(regex) > sliced.SMALL:
         return None
@@ -144,13 +149,13 @@ def _characters(pattern: str) -> Iterator[tuple[str, bool]]:
 
 @implements("show_trgm")
 def show_trgm(text: str) -> Array:
-    """The pieces of a text, in order. Those beyond ASCII are shown by their hashes."""
+    """Return the sorted trigrams of a text. Non-ASCII trigrams are shown as hashes."""
     found = sorted({_three_bytes(piece) for piece in each(trigrams(text))}, key=lambda one: [b ^ 0x80 for b in one])
     return Array(one.decode() if re.fullmatch(rb"[0-9A-Za-z\s]*", one) else f"0x{one.hex()}" for one in found)
 
 
 def _three_bytes(piece: str) -> bytes:
-    """A piece as PostgreSQL keeps it. Its hash is CRC-32's table, shifted the other way."""
+    """Return a trigram as PostgreSQL stores it. The hash uses the CRC-32 table but shifts left, not right."""
     data, crc = piece.encode(), 0xFFFFFFFF
     if len(data) == 3:
         return data
@@ -162,7 +167,7 @@ def _three_bytes(piece: str) -> bytes:
 
 @implements("similarity")
 def similarity(left: str, right: str) -> float:
-    """The share of pieces that two texts have in common."""
+    """Return the fraction of trigrams that two texts have in common."""
     one, other = trigrams(left), trigrams(right)
     if not one or not other:
         return 0.0
@@ -178,10 +183,11 @@ def _likeness(shared: int, one: int, other: int) -> float:
 
 
 def _in_words(needle: str, text: str, *, strict: bool) -> float:
-    """The likeness of the needle to the stretch of the text that is most like it; `strict`: a stretch of whole words.
+    """Return the similarity between `needle` and the most similar extent of `text`.
 
-    The stretch grows to the right, and its left end is moved up wherever that makes it more alike. Positions of pieces
-    tell how many different ones are in it.
+    With `strict`, the extent must consist of whole words. The extent grows to the right, and its left end advances
+    whenever that increases the similarity. The last position of each trigram is tracked to count the distinct trigrams
+    in the extent.
     """
     wanted = trigrams(needle)
     pieces = frozen(_all_pieces(text))
@@ -221,13 +227,13 @@ def _in_words(needle: str, text: str, *, strict: bool) -> float:
 
 @implements("word_similarity")
 def word_similarity(needle: str, text: str) -> float:
-    """The greatest similarity between the first text and any stretch of the second."""
+    """The greatest similarity between the first text and any extent of the second."""
     return _in_words(needle, text, strict=False)
 
 
 @implements("strict_word_similarity")
 def strict_word_similarity(needle: str, text: str) -> float:
-    """The greatest similarity between the first text and any stretch of whole words of the second."""
+    """The greatest similarity between the first text and any whole-word extent of the second."""
     return _in_words(needle, text, strict=True)
 
 
@@ -235,13 +241,16 @@ def strict_word_similarity(needle: str, text: str) -> float:
 
 
 def limit(context: EvalContext, name: str) -> float:
-    """A threshold as the session has it."""
+    """Return the session's value of a threshold setting."""
     given = context.settings.get(name)
     return single(float(given)) if given else single(_LIMITS[name])
 
 
 def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> None:
-    """`%` and `<->`, and for words their commutators, of one measure. `ctype` is the suffix of a variant."""
+    """Register `%` and `<->` for one similarity measure, plus commutators for the word measures.
+
+    `ctype` is the name suffix of the LC_CTYPE variant.
+    """
     setting = f"pg_trgm.{name}_threshold"
 
     def alike(context: EvalContext, left: str, right: str) -> bool:
@@ -260,7 +269,7 @@ def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> 
 
 
 def _under_c[T](function: Callable[..., T]) -> Callable[..., T]:
-    """A function of texts for LC_CTYPE C, where characters beyond ASCII separate words."""
+    """Adapt a text function for LC_CTYPE C, where non-ASCII characters separate words."""
     return lambda *texts: function(*(within_ascii(text, " ") for text in texts))
 
 
@@ -282,7 +291,7 @@ def show_limit(context: EvalContext) -> float:
 
 @implements("set_limit", context=True)
 def set_limit(context: EvalContext, value: float) -> float:
-    """Set from which likeness on `%` is true, for the session."""
+    """Set the session's similarity threshold for the operator `%`."""
     if not 0 <= value <= 1:
         raise QueryError(
             f'{value:g} is outside the valid range for parameter "pg_trgm.similarity_threshold" (0 .. 1)', "22023"

@@ -1,6 +1,7 @@
-"""Extension pgcrypto: digests, passwords, ciphers and random bytes. For PGP see `pgp`.
+"""Extension pgcrypto: digests, password hashes, ciphers and random bytes. For PGP see `pgp`.
 
-Passwords hashed with Blowfish take long on purpose, so a thread hashes them while others go on.
+Blowfish password hashing is deliberately slow, so it runs on a thread to avoid blocking other sessions.
+
 Source: PostgreSQL 15, contrib/pgcrypto.
 """
 
@@ -26,7 +27,7 @@ _ITOA64: Final = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 
 
 def as_bytes(value: str | bytes) -> bytes:
-    """The functions take text and bytea alike."""
+    """Convert an argument to bytes. pgcrypto's functions accept both text and bytea."""
     return sliced.encoded(value) if isinstance(value, str) else value
 
 
@@ -49,7 +50,7 @@ def digest(data: str | bytes, name: str) -> bytes:
 
 @implements("pg_hmac")
 def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
-    """The keyed digest of data."""
+    """Compute the HMAC of data."""
     make, key = _hash(name), as_bytes(key)
     if len(key) > sliced.SMALL:  # HMAC's first step for a key that is longer than a block
         key = digested(make, key).digest()
@@ -62,7 +63,7 @@ def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
 
 @implements("pg_crypt")
 def crypt(password: str, salt: str) -> str:
-    """The hash of a password; its beginning is the salt and says how it was made. Raises: 22023."""
+    """Hash a password. The hash starts with the salt, whose prefix identifies the algorithm. Raises: 22023."""
     if salt[:3] in ("$2a", "$2y", "$2b") and salt[3:4] == "$":
         return on_thread(_blowfish, password, salt)
     if salt.startswith("$1$"):
@@ -83,7 +84,7 @@ def _blowfish(password: str, salt: str) -> str:
 
 
 def _md5(password: bytes, salt: bytes) -> str:
-    """FreeBSD's scheme: a thousand rounds of MD5, and an alphabet of its own."""
+    """FreeBSD's MD5 crypt: 1000 rounds of MD5, encoded in its own base-64 alphabet."""
     hash_of = partial(hashlib.md5, usedforsecurity=False)
     join: Callable[[Sequence[bytes]], bytes] = b"".join if len(password) <= sliced.SMALL else sliced.joined
 
@@ -133,7 +134,7 @@ _CIPHER: Final = re.compile(r"(aes|rijndael|bf|blowfish)(?:-(cbc|ecb))?(?:/pad:(
 
 
 def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
-    """(cipher, bytes in a block, whether the last block is filled up)."""
+    """Return the cipher, its block size in bytes, and whether the last block is padded."""
     from cryptography.hazmat.decrepit.ciphers.algorithms import Blowfish
     from cryptography.hazmat.primitives.ciphers import Cipher, modes
     from cryptography.hazmat.primitives.ciphers.algorithms import AES
@@ -156,13 +157,13 @@ def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
 
 @implements("pg_encrypt")
 def encrypt(data: bytes, key: bytes, name: str) -> bytes:
-    """Data under a key. Raises: 39000, 22023."""
+    """Encrypt data with a key. Raises: 39000, 22023."""
     return encrypt_iv(data, key, b"", name)
 
 
 @implements("pg_encrypt_iv")
 def encrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
-    """`encrypt` with an initial vector."""
+    """`encrypt` with an initialization vector."""
     cipher, block, padded = _cipher(name, key, start)
     if padded:
         fill = block - len(data) % block
@@ -185,7 +186,7 @@ def decrypt(data: bytes, key: bytes, name: str) -> bytes:
 
 @implements("pg_decrypt_iv")
 def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
-    """`decrypt` with an initial vector."""
+    """`decrypt` with an initialization vector."""
     cipher, block, padded = _cipher(name, key, start)
     if len(data) % block:
         raise QueryError("decrypt error: Decryption failed", "39000")

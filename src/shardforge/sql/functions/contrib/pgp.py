@@ -1,6 +1,7 @@
-"""Extension pgcrypto: the functions for OpenPGP messages and their armor.
+"""Extension pgcrypto: the SQL functions for OpenPGP messages and ASCII armor.
 
-`pgp_messages` is imported at the first call, because it loads the library `cryptography`.
+`pgp_messages` is imported lazily, because it loads the `cryptography` library.
+
 Source: PostgreSQL 15, contrib/pgcrypto/pgp-{pgsql,armor}.c.
 """
 
@@ -27,7 +28,7 @@ from shardforge.sql.types.values import Array
 
 
 def _contents(data: str | bytes, options: Options) -> tuple[bytes, bytes]:
-    """The form of a value in a message, and its bytes."""
+    """Return the format byte and the data of the literal packet for a value."""
     if isinstance(data, bytes):
         return b"b", data
     text = sliced.replaced(data, "\n", "\r\n") if options.convert_crlf else data
@@ -44,13 +45,13 @@ def _not_text() -> QueryError:
 
 
 def _binary(data: bytes) -> bytes:
-    """A key or message, which may be given with its armor."""
+    """Return a key or message in binary form, removing its ASCII armor if present."""
     return dearmor(encodings.decode(data, "UTF8")) if data[:100].lstrip().startswith(b"-----BEGIN") else data
 
 
 @implements("pgp_sym_encrypt_text", "pgp_sym_encrypt_bytea")
 def encrypt_for_password(data: str | bytes, password: str, options: str = "") -> bytes:
-    """A message that the password opens."""
+    """Encrypt data with a password."""
     from shardforge.sql.functions.contrib.pgp_messages import Literal, for_password
 
     chosen = options_of(options)
@@ -59,7 +60,7 @@ def encrypt_for_password(data: str | bytes, password: str, options: str = "") ->
 
 @implements("pgp_pub_encrypt_text", "pgp_pub_encrypt_bytea")
 def encrypt_for_key(data: str | bytes, key: bytes, options: str = "") -> bytes:
-    """A message that the secret key of a public one opens."""
+    """Encrypt data with a public key."""
     from shardforge.sql.functions.contrib.pgp_messages import Literal, for_key
 
     chosen = options_of(options)
@@ -76,14 +77,14 @@ def _opened(message: bytes, key: bytes | None, password: str) -> tuple[bytes, by
 
 @implements("pgp_sym_decrypt_bytea")
 def decrypt_with_password(message: bytes, password: str, options: str = "") -> bytes:
-    """The content of a message that was encrypted with a password. Raises: 39000."""
+    """Decrypt a password-encrypted message. Raises: 39000."""
     options_of(options)
     return _opened(message, None, password)[1]
 
 
 @implements("pgp_sym_decrypt_text")
 def decrypt_text_with_password(message: bytes, password: str, options: str = "") -> str:
-    """The text that a message for a password holds. Raises: 39000, 22021."""
+    """Decrypt a password-encrypted message as text. Raises: 39000, 22021."""
     chosen = options_of(options)
     form, data = _opened(message, None, password)
     if form not in b"tu":
@@ -93,18 +94,18 @@ def decrypt_text_with_password(message: bytes, password: str, options: str = "")
 
 @implements("pgp_pub_decrypt_bytea")
 def decrypt_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> bytes:
-    """The content of a message that was encrypted with a public key. Raises: 39000."""
+    """Decrypt a message that was encrypted with a public key. Raises: 39000."""
     options_of(options)
     return _opened(message, key, password)[1]
 
 
 @implements("pgp_pub_decrypt_text")
 def decrypt_text_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> str:
-    """The text that a message for a public key holds. Raises: 39000, 22021."""
+    """Decrypt a message that was encrypted with a public key, as text. Raises: 39000, 22021."""
     chosen = options_of(options)
     form, data = _opened(message, key, password)
     try:
-        # Earlier releases marked the texts of such messages as binary, so those count as text if they can be one.
+        # Earlier releases marked text in these messages as binary, so accept binary data if it is valid text.
         return _text(data, chosen)
     except QueryError:
         if form not in b"tu":
@@ -122,7 +123,7 @@ _ARMOR: Final = regex.compile(
 
 @cache
 def _remainders() -> list[int]:
-    """CRC-24's remainder for each byte."""
+    """Return the CRC-24 lookup table."""
     found = []
     for byte in range(256):
         value = byte << 16
@@ -144,7 +145,7 @@ def _checksum(data: bytes) -> bytes:
 
 @implements("pg_armor")
 def armor(data: bytes, keys: Array | None = None, values: Array | None = None) -> str:
-    """Data as text, with headers."""
+    """Encode data in ASCII armor, with optional headers."""
     headers = zip(keys.elements, values.elements, strict=False) if keys is not None and values is not None else ()
     first = sliced.grown(chain.from_iterable((str(key), ": ", str(value), "\n") for key, value in headers))
     lines = encode_base64(data)
@@ -159,9 +160,9 @@ def _corrupt() -> QueryError:
 
 
 def _armored(text: str) -> tuple[str, str, str]:
-    """The header lines, data and checksum of an armored text. RFC 9580 leaves the checksum out."""
+    """Return the header lines, data and checksum of an armored text. RFC 9580 omits the checksum."""
     text = sliced.replaced(text, "\r\n", "\n")
-    seconds = SECONDS_MAX + len(text) / sliced.PIECE  # only what is no armor makes the search try many ways
+    seconds = SECONDS_MAX + len(text) / sliced.PIECE  # only invalid armor causes heavy backtracking
     try:
         if len(text) <= sliced.SMALL:
             found = patiently(_ARMOR.search, text, seconds_max=seconds)
@@ -176,7 +177,7 @@ def _armored(text: str) -> tuple[str, str, str]:
 
 @implements("pg_dearmor")
 def dearmor(text: str) -> bytes:
-    """The data of an armored text. Raises: 39000."""
+    """Decode an armored text. Raises: 39000."""
     _, symbols, checksum = _armored(text)
     try:
         data = base64.b64decode(symbols) if len(symbols) <= sliced.PIECE else decode_base64(symbols)

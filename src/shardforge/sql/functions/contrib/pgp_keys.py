@@ -1,6 +1,7 @@
-"""OpenPGP's public and secret keys, and the session keys that they encrypt.
+"""Parses OpenPGP public and secret keys, and uses them to encrypt and decrypt session keys.
 
-As in PostgreSQL, the caller vouches for a key: signatures are not verified, and a key never expires.
+As in PostgreSQL, the caller's keys are trusted: signatures are not verified, and expiry is ignored.
+
 Source: RFC 9580, sections 5.1 and 5.5; the IETF's "Post-Quantum Cryptography in OpenPGP" for ML-KEM.
 """
 
@@ -45,15 +46,18 @@ _BITS_MAX: Final = 16384
 
 
 class Scheme(ABC):
-    """The public part of a key. `named`: the byte that names the data's cipher, where a packet has one."""
+    """A public-key algorithm, together with the public part of one key.
+
+    `named` is the byte that identifies the data's cipher, in packets that have such a byte.
+    """
 
     @abstractmethod
     def sealed(self, key: Key, named: bytes, session: bytes) -> bytes:
-        """The fields of a packet that holds a session key."""
+        """Encrypt a session key, and return the fields of the packet that carries it."""
 
     @abstractmethod
     def opened(self, key: Key, secret: Reader, fields: Reader, *, is_named: bool) -> bytes:
-        """`named + session` of `sealed`, by the key's secret part."""
+        """Reverse `sealed` using the key's secret part, and return `named + session`."""
 
 
 def _without_checksum(data: bytes, *, is_named: bool) -> bytes:
@@ -83,7 +87,7 @@ class _Rsa(Scheme):
             raise corrupt()
         public = rsa.RSAPublicNumbers(self._e, self._n)
         numbers = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public)
-        # The library's own check tests the primes, which would take a tenth of a second for each row.
+        # Skip the library's validation, whose primality tests would cost about 0.1 s per row.
         private = numbers.private_key(unsafe_skip_rsa_key_validation=True)
         plain = private.decrypt(fields.mpi().rjust((private.key_size + 7) // 8, b"\0"), padding.PKCS1v15())
         return _without_checksum(plain, is_named=is_named)
@@ -183,11 +187,11 @@ _LATTICES: Final[dict[int, tuple[Any, Any, int, int]]] = {
     32: (mlkem.MLKEM768PrivateKey, mlkem.MLKEM768PublicKey, 1184, 1088),
     56: (mlkem.MLKEM1024PrivateKey, mlkem.MLKEM1024PublicKey, 1568, 1568),
 }
-"""The ML-KEM that goes with a curve: its classes, and the bytes of its public keys and of its ciphertexts."""
+"""The ML-KEM variant paired with each curve: its key classes, public key size and ciphertext size."""
 
 
 class _Montgomery(Scheme):
-    """X25519 or X448, told apart by the bytes of their points; alone, or together with ML-KEM."""
+    """X25519 or X448, distinguished by point size, and optionally combined with ML-KEM."""
 
     def __init__(self, size: int, public: Reader, *, hybrid: bool = False) -> None:
         self._size = size
@@ -249,9 +253,9 @@ class Key:
     scheme: Scheme
     public: bytes
     secret: bytes
-    """The rest of its packet; empty for a public key."""
+    """The remainder of the key packet. Empty for a public key."""
     for_encryption: bool
-    """False if its signatures give it another purpose, or revoke it."""
+    """False if the key's signatures assign it another purpose or revoke it."""
     revoked: bool = False
 
     @property
@@ -268,7 +272,7 @@ class Key:
 
     @property
     def id(self) -> bytes:
-        """The eight bytes by which messages name it."""
+        """The eight-byte key ID by which messages refer to the key."""
         return self.fingerprint[:8] if self.version == 6 else self.fingerprint[-8:]
 
     def unlocked(self, password: bytes) -> Reader:
@@ -280,7 +284,7 @@ class Key:
         if not password:
             raise QueryError("Need password for secret key", "39000")
         if protection < 253:
-            raise unsupported("a secret key that is protected as before RFC 2440")
+            raise unsupported("secret key protection that predates RFC 2440")
         reader.take(self.version == 6)  # the length of the next fields
         number = reader.number()
         cipher, mode = cipher_of(number), reader.number() if protection == 253 else 0
@@ -300,7 +304,7 @@ class Key:
 
 
 def keys_of(data: bytes) -> list[Key]:
-    """The keys of an export whose algorithms can encrypt. Raises: 39000."""
+    """Return the keys in exported key data whose algorithms can encrypt. Raises: 39000."""
     keys: list[Key] = []
     last: Key | None = None
     primaries = 0
@@ -331,7 +335,7 @@ def _key(tag: int, body: bytes) -> Key | None:
 
 
 def _note_signature(key: Key, signature: Reader) -> None:
-    """Take the purpose of a key from a signature behind it."""
+    """Update a key's usage and revocation flags from a signature that follows it."""
     version = signature.number()
     if version not in (4, 6):
         return
@@ -346,7 +350,7 @@ def _note_signature(key: Key, signature: Reader) -> None:
 
 
 def encryption_key(data: bytes) -> Key:
-    """The newest subkey of an export that is meant for encryption, or else its primary key. Raises: 39000."""
+    """Return the newest encryption subkey in exported key data, or else the primary key. Raises: 39000."""
     keys = [key for key in keys_of(data) if key.for_encryption and not key.revoked]
     if not keys:
         raise QueryError("No encryption key found", "39000")

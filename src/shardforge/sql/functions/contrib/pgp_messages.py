@@ -1,8 +1,9 @@
-"""OpenPGP messages, for a password or for a public key.
+"""Encrypts and decrypts OpenPGP messages with a password or a public key.
 
-Messages are written as PostgreSQL writes them (RFC 4880). Those of RFC 9580 are read as well. The ciphers are the
-library `cryptography`'s. OpenPGP libraries do not fit: they refuse expired keys and old algorithms, which would make
-stored data unreadable, and do not offer pgcrypto's options.
+Messages are written in the format that PostgreSQL writes (RFC 4880). RFC 9580 messages can also be read. The ciphers
+come from the `cryptography` library. Existing OpenPGP libraries are unsuitable: they reject expired keys and old
+algorithms, which would make stored data unreadable, and they lack pgcrypto's options.
+
 Source: PostgreSQL 15, contrib/pgcrypto/pgp-{encrypt,decrypt}.c; RFC 9580, section 5.
 """
 
@@ -42,23 +43,23 @@ from shardforge.sql.functions.strings.text import check_length
 
 _FOR_KEY, _FOR_PASSWORD, _COMPRESSED, _UNPROTECTED, _LITERAL, _PROTECTED = 1, 3, 8, 9, 11, 18
 _PASSED_OVER: Final = frozenset({2, 4, 10, 21})
-"""Signatures, markers and padding."""
+"""Packet types that are ignored: signatures, markers and padding."""
 _CHECK: Final = b"\xd3\x14"
-"""The head of the packet that holds the digest of a message."""
+"""The header of the modification detection code packet, which holds the message's digest."""
 _SHA1: Final = 2
 _TAG_SIZE: Final = 16
 _ZIP, _ZLIB, _BZIP2 = 1, 2, 3
 
 
 class Literal(NamedTuple):
-    """The contents of a message. `form`: b"b" for binary data, b"t" or b"u" for text."""
+    """The contents of a message. `form` is b"b" for binary data, and b"t" or b"u" for text."""
 
     form: bytes
     data: bytes
 
 
 class _Session(NamedTuple):
-    """The key of a message's data. `cipher` is 0 where the data's packet names it."""
+    """The session key that encrypts a message's data. `cipher` is 0 if the data packet specifies the cipher."""
 
     cipher: int
     key: bytes
@@ -71,14 +72,14 @@ def _library_errors() -> Iterator[None]:
     except ValueError, OverflowError, EOFError, OSError, InvalidTag, InvalidUnwrap, zlib.error:
         raise corrupt() from None
     except UnsupportedAlgorithm:
-        raise unsupported("this algorithm of OpenPGP") from None
+        raise unsupported("this OpenPGP algorithm") from None
 
 
 # ---------------------------------------------------------------- writing
 
 
 def for_password(literal: Literal, password: bytes, options: Options) -> bytes:
-    """A message that the password opens."""
+    """Encrypt a message with a password."""
     s2k, number = new_s2k(options), options.s2k_cipher_algo or options.cipher_algo
     key, sealed = key_of_password(Reader(s2k), password, cipher_of(number).key_size), b""
     if options.sess_key or number != options.cipher_algo:
@@ -88,7 +89,7 @@ def for_password(literal: Literal, password: bytes, options: Options) -> bytes:
 
 
 def for_key(literal: Literal, exported: bytes, options: Options) -> bytes:
-    """A message that the secret part of a key opens. Raises: 39000."""
+    """Encrypt a message with a public key. Raises: 39000."""
     key, session = encryption_key(exported), secrets.token_bytes(cipher_of(options.cipher_algo).key_size)
     with _library_errors():
         sealed = key.scheme.sealed(key, bytes((options.cipher_algo,)), session)
@@ -118,13 +119,13 @@ def _encrypted(literal: Literal, key: bytes, options: Options) -> bytes:
 
 
 def opened_by_password(message: bytes, password: bytes) -> Literal:
-    """The contents of a message. Raises: 39000."""
+    """Decrypt a message with a password. Raises: 39000."""
     sealed, decrypt = _parts(message, _FOR_PASSWORD)
     return _opened([partial(_session_by_password, Reader(body), password) for body in sealed], decrypt)
 
 
 def opened_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
-    """The contents of a message, by a secret key and the password of that. Raises: 39000."""
+    """Decrypt a message with a secret key, which `password` unlocks. Raises: 39000."""
     keys = [key for key in keys_of(exported) if key.secret]
     if not keys:
         raise QueryError("Cannot decrypt with public key", "39000")
@@ -136,7 +137,7 @@ def opened_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
             fields = Reader(body)
             version = fields.number()
             wanted = fields.counted()[1:] if version == 6 else fields.take(8)
-            # A message may hide whom it is for.
+            # An all-zero key ID means that the message hides its recipient.
             if fields.number() == key.algorithm and (wanted in (key.id, key.fingerprint) or not any(wanted)):
                 ways.append(partial(_session_by_key, fields, key, password, is_named=version != 6))
     if sealed and not ways:
@@ -145,7 +146,7 @@ def opened_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
 
 
 def _parts(message: bytes, kind: int) -> tuple[list[bytes], Callable[[_Session], bytes]]:
-    """The packets of one kind that hold the session key, and the function that decrypts the data with that."""
+    """Return the session key packets of type `kind`, and a function that decrypts the data with a session key."""
     sealed = []
     for tag, body in packets(message):
         if tag == kind:
@@ -158,7 +159,7 @@ def _parts(message: bytes, kind: int) -> tuple[list[bytes], Callable[[_Session],
 
 
 def _opened(ways: list[Callable[[], _Session]], decrypt: Callable[[_Session], bytes]) -> Literal:
-    """The contents by the first way to the session key that works."""
+    """Try each source of the session key in turn, and return the first successful decryption."""
     failure = corrupt()
     for way in ways:
         yield_point()
@@ -194,7 +195,7 @@ def _session_by_key(fields: Reader, key: Key, password: bytes, *, is_named: bool
 
 
 def _named(data: bytes) -> _Session:
-    """A session key behind the number of its cipher."""
+    """Parse a cipher ID followed by a session key."""
     if not data or data[0] not in CIPHERS:
         raise corrupt()
     return _Session(data[0], data[1:])
@@ -225,7 +226,7 @@ def _protected(body: bytes, session: _Session) -> bytes:
 
 
 def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
-    """The data of a packet with authenticated encryption."""
+    """Decrypt the chunks of an AEAD-encrypted packet."""
     number, mode, size = reader.take(3)
     (algorithm, nonce_size), key_size = authenticated(number, mode), cipher_of(number).key_size
     head = bytes((0xC0 | _PROTECTED, 2, number, mode, size))
@@ -237,7 +238,7 @@ def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
         yield decrypt(start + count.to_bytes(8), sealed, head)
         count, total = count + 1, total + len(sealed) - _TAG_SIZE
         yield_point()
-    decrypt(start + count.to_bytes(8), reader.rest(), head + total.to_bytes(8))  # this proves that nothing is cut off
+    decrypt(start + count.to_bytes(8), reader.rest(), head + total.to_bytes(8))  # the final tag detects truncation
 
 
 def _literal(plain: bytes, *, inflated: bool = False) -> Literal:
@@ -254,7 +255,7 @@ def _literal(plain: bytes, *, inflated: bool = False) -> Literal:
 
 
 def _inflated(algorithm: int, data: bytes) -> Iterator[bytes]:
-    """Compressed data, in pieces. Raises: 54000 for more than a value can hold."""
+    """Decompress data in chunks. Raises: 54000 if the result exceeds the maximum value size."""
     if not algorithm:
         yield data
         return

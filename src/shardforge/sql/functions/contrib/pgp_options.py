@@ -11,7 +11,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.types.tokens import check_short
 
 SIMPLE, SALTED, ITERATED, ARGON2 = 0, 1, 3, 4
-"""The ways from a password to a key (S2K)."""
+"""The string-to-key (S2K) modes, which derive a key from a password."""
 DIGESTS: Final = {1: "md5", 2: "sha1", 3: "ripemd160", 8: "sha256", 9: "sha384", 10: "sha512", 11: "sha224"}
 _CIPHERS: Final = {"3des": 2, "cast5": 3, "bf": 4, "blowfish": 4, "aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}
 _OPTION: Final = re.compile(r"[\s,]*+([^\s,=]++)\s*+=\s*+([^\s,=]++)[\s,]*+", re.ASCII)
@@ -20,7 +20,7 @@ _SWITCHES: Final = ("convert-crlf", "disable-mdc", "sess-key", "unicode-mode")
 
 @dataclass(slots=True)
 class Options:
-    """The options for writing a message. Algorithms have their numbers from RFC 4880."""
+    """The options for writing a message. Algorithms are identified by their RFC 4880 numbers."""
 
     cipher_algo: int = 7
     compress_algo: int = 0
@@ -32,12 +32,12 @@ class Options:
     s2k_count: int = 65536
     s2k_digest_algo: int = 8
     s2k_cipher_algo: int = 0
-    """0: that of the data."""
+    """0 means the same cipher as for the data."""
     unicode_mode: int = 0
 
 
 def options_of(text: str) -> Options:
-    """`name = value, ...` in any case. Raises: 39000, 0A000."""
+    """Parse `name = value, ...`, ignoring case. Raises: 39000, 0A000."""
     check_short(text, "the list of options")
     options, text, at = Options(), text.lower().strip(), 0
     while at < len(text):

@@ -1,4 +1,4 @@
-"""OpenPGP's packets, its symmetric ciphers, and keys made from passwords. Source: RFC 9580, sections 3 to 5."""
+"""OpenPGP packets, symmetric ciphers and password-based key derivation. Source: RFC 9580, sections 3 to 5."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from shardforge.sql.functions.strings.encoding import digested
 from shardforge.sql.functions.strings.text import concatenate
 
 ARGON2_MEMORY_MAX: Final = 1 << 20
-"""Kilobytes."""
+"""In kilobytes."""
 
 
 def corrupt() -> QueryError:
-    """One error for every fault of a message, so that errors tell nothing about its contents."""
+    """Build the error used for every defect in a message, so that errors reveal nothing about its contents."""
     return QueryError("Wrong key or corrupt data", "39000")
 
 
@@ -41,34 +41,34 @@ class Reader:
 
     @property
     def left(self) -> int:
-        """The number of bytes that are not read yet."""
+        """The number of unread bytes."""
         return len(self.data) - self.at
 
     def take(self, size: int) -> bytes:
-        """The next bytes."""
+        """Read `size` bytes."""
         if not 0 <= size <= self.left:
             raise corrupt()
         self.at += size
         return self.data[self.at - size : self.at]
 
     def rest(self) -> bytes:
-        """Take the remaining bytes."""
+        """Read the remaining bytes."""
         return self.take(self.left)
 
     def number(self, size: int = 1) -> int:
-        """An unsigned number."""
+        """Read an unsigned integer."""
         return int.from_bytes(self.take(size))
 
     def counted(self) -> bytes:
-        """Bytes behind one that says how many they are."""
+        """Read a byte string with a one-byte length prefix."""
         return self.take(self.number())
 
     def mpi(self) -> bytes:
-        """The bytes of a number of any size."""
+        """Read a multiprecision integer, and return its bytes."""
         return self.take((self.number(2) + 7) // 8)
 
     def length(self, first: int) -> int:
-        """A length of one, two or five bytes, of which the first is read."""
+        """Read the rest of a one-, two- or five-byte length whose first byte is `first`."""
         if first < 192:
             return first
         return self.number(4) if first == 255 else (first - 192 << 8) + self.number() + 192
@@ -93,14 +93,14 @@ def packets(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def packet(tag: int, *body: bytes) -> bytes:
-    """A packet of a type."""
+    """Encode a packet of type `tag`."""
     size = sum(map(len, body))
     length = bytes((size,)) if size < 192 else b"\xff" + size.to_bytes(4)
     return sliced.joined([bytes((0xC0 | tag,)), length, *body])
 
 
 def mpi(data: bytes) -> bytes:
-    """The bytes of a number, as a packet holds them."""
+    """Encode big-endian bytes as a multiprecision integer."""
     return int.from_bytes(data).bit_length().to_bytes(2) + data.lstrip(b"\0")
 
 
@@ -113,14 +113,14 @@ def checksum(data: bytes) -> bytes:
 
 
 class Symmetric(NamedTuple):
-    """A block cipher, with the bytes of its keys and of its blocks."""
+    """A block cipher, with its key size and block size in bytes."""
 
     algorithm: Any
     key_size: int
     block_size: int
 
     def encrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
-        """Data in cipher feedback mode. Its key stream is what CBC makes of the first block followed by the data."""
+        """Encrypt in CFB mode. The key stream is the CBC encryption of the IV followed by the data."""
         encrypt = Cipher(self.algorithm(key), modes.CBC(bytes(self.block_size))).encryptor().update
         made, stream = [], encrypt(start or bytes(self.block_size))
         for piece in sliced.slices(data, sliced.SMALL):
@@ -156,26 +156,26 @@ CIPHERS: Final = {
 
 
 def cipher_of(number: int) -> Symmetric:
-    """The cipher with a number. Raises: 39000."""
+    """Return the cipher with this ID. Raises: 39000."""
     if number not in CIPHERS:
         raise QueryError("Unsupported cipher algorithm", "39000")
     return CIPHERS[number]
 
 
 def authenticated(cipher: int, mode: int) -> tuple[Any, int]:
-    """The class of a cipher with authentication (AEAD), and the bytes of its nonces. Raises: 0A000."""
+    """Return the class of an AEAD cipher and its nonce size in bytes. Raises: 0A000."""
     if cipher_of(cipher).algorithm is not algorithms.AES or mode not in (2, 3):
         raise unsupported("authenticated encryption in OpenPGP other than AES with OCB or GCM")
     return (aead.AESOCB3, 15) if mode == 2 else (aead.AESGCM, 12)
 
 
 def derived(secret: bytes, size: int, info: bytes, salt: bytes | None = None, *, long: bool = False) -> bytes:
-    """A key by HKDF with SHA-256, or with SHA-512."""
+    """Derive a key using HKDF with SHA-256, or with SHA-512 if `long` is set."""
     return HKDF(hashes.SHA512() if long else hashes.SHA256(), size, salt, info).derive(secret)
 
 
 def digest_of(number: int, data: bytes = b"") -> Any:
-    """The state of the hash function with a number, after some data. Raises: 39000."""
+    """Return a hash object for the algorithm with this ID, updated with `data`. Raises: 39000."""
     if DIGESTS.get(number) not in hashlib.algorithms_available:
         raise QueryError("Unsupported digest algorithm", "39000")
     return digested(lambda *first: hashlib.new(DIGESTS[number], *first, usedforsecurity=False), data)
@@ -189,7 +189,7 @@ def _count(coded: int) -> int:
 
 
 def new_s2k(options: Options) -> bytes:
-    """The fields that say how a password becomes a key, with a new salt."""
+    """Return a string-to-key (S2K) specifier with a new salt."""
     fields = bytes((options.s2k_mode, options.s2k_digest_algo))
     if options.s2k_mode != SIMPLE:
         fields += secrets.token_bytes(8)
@@ -199,7 +199,7 @@ def new_s2k(options: Options) -> bytes:
 
 
 def key_of_password(s2k: Reader, password: bytes, size: int) -> bytes:
-    """Read the fields of `new_s2k`, and make the key."""
+    """Read an S2K specifier, as written by `new_s2k`, and derive the key from the password."""
     mode = s2k.number()
     if mode == ARGON2:
         salt, (passes, lanes, memory) = s2k.take(16), s2k.take(3)

@@ -1,7 +1,7 @@
-"""Extension tablefunc: rows turned into columns, trees, and random numbers.
+"""Extension tablefunc: pivot tables (crosstab), tree traversal (connectby) and normal random numbers.
 
-The functions get queries as text. `TEXT_ROWS` runs them (`routines.provided`), and all values go by their text, as they
-do in PostgreSQL. Source: PostgreSQL 15, contrib/tablefunc/tablefunc.c.
+The functions receive queries as text and run them through `TEXT_ROWS` (`routines.provided`). All values are converted
+through their text form, as in PostgreSQL. Source: PostgreSQL 15, contrib/tablefunc/tablefunc.c.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import apply_typmod, input_function
 
 TEXT_ROWS: Final = 15751
-"""crosstab(text), whose place the function takes that runs a query and gives each row as an array of texts."""
+"""The oid of crosstab(text), reused for an internal function that runs a query and returns rows as text arrays."""
 type Texts = Sequence[str | None]
 type Read = Callable[..., Iterator[tuple[Any, ...]]]
 
@@ -35,7 +35,7 @@ def normal_rand(context: EvalContext, count: int, mean: float, deviation: float)
 
 
 def _rows(context: EvalContext, query: str, width: int) -> Iterator[Texts]:
-    """The rows of a query that has so many columns. Raises: 22023, and what the query raises."""
+    """Run a query that must return `width` columns. Raises: 22023, and any error of the query."""
     try:
         found = context.session.routines.call(Use(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width))
     except QueryError as error:
@@ -47,7 +47,7 @@ def _rows(context: EvalContext, query: str, width: int) -> Iterator[Texts]:
 
 
 def _crosstab(context: EvalContext, width: int, query: str, categories: str | int = 0) -> Iterator[Texts]:
-    """A row for each first value that stands together, with the values that it has from there on."""
+    """Yield one row for each run of consecutive input rows with the same name, followed by their values."""
     if isinstance(categories, str):
         yield from _by_category(context, width, query, categories)
         return
@@ -74,7 +74,7 @@ def _by_category(context: EvalContext, width: int, query: str, categories: str) 
 
 
 def _connectby(context: EvalContext, width: int, table: str, key: str, parent: str, *given: Any) -> Iterator[Texts]:
-    """A tree from one key down: key, parent, level, perhaps the way to it, perhaps its number."""
+    """Walk a tree from a start key. Each row has key, parent, level, and optionally branch and serial number."""
     order, (start, depth, *rest) = ("", given) if isinstance(given[1], int) else (f" ORDER BY {given[0]}", given[1:])
     children: dict[str | None, list[str]] = {}
     wanted = f"{key} IS NOT NULL AND {parent} IS NOT NULL AND {key} <> {parent}"
@@ -100,7 +100,7 @@ _FUNCTIONS: Final[dict[str, Callable[..., Iterator[Texts]]]] = {"crosstab": _cro
 
 
 def table_reader(function: str, columns: Sequence[Column]) -> Read | None:
-    """The rows of one of these functions for the columns that a query declares; None for other functions."""
+    """Return a row reader for crosstab or connectby with the declared columns, or None for other functions."""
     rows = _FUNCTIONS.get(function)
     if rows is None:
         return None

@@ -34,5 +34,5 @@ implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
 
 @implements("uuid_generate_v1mc", context=True)
 def uuid_generate_v1mc(context: EvalContext) -> bytes:
-    """A time-based UUID with a random address in place of the machine's."""
+    """Generate a time-based UUID with a random address instead of the machine's MAC address."""
     return uuid_of_now(context, secrets.randbits(48) | 1 << 40)

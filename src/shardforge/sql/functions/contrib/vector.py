@@ -1,4 +1,4 @@
-"""The functions of extension vector. They compute with numpy, which is loaded with the first plan that calls one."""
+"""Functions of extension vector. They use numpy, which is imported when a plan first needs one of them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Adding and subtracting dates, times, timestamps and intervals.
+"""Addition and subtraction of dates, times, timestamps and intervals.
 
-Months are added on the calendar with the day clamped to the month's last, then days, then microseconds. For
-timestamptz the first two happen in the session's zone. Source: PostgreSQL 15, section 9.9, tables 9.32 and 9.33.
+An interval is added in three steps: calendar months (clamping the day to the end of the month), then days, then
+microseconds. For timestamptz, the first two steps use the session's time zone. Source: PostgreSQL 15, section 9.9,
+tables 9.32 and 9.33.
 """
 
 from __future__ import annotations
@@ -37,19 +38,19 @@ from shardforge.sql.types.values import INFINITE_MONTHS, Interval, TimeTz
 
 
 def timestamp_out_of_range() -> QueryError:
-    """22008 for a timestamp."""
+    """Build the out-of-range error (22008) for a timestamp."""
     return QueryError("timestamp out of range", "22008")
 
 
 def checked_timestamp(micros: int) -> int:
-    """A finite timestamp within PostgreSQL's range."""
+    """Check that a finite timestamp is within PostgreSQL's range, and return it."""
     if not MIN_TIMESTAMP <= micros < END_TIMESTAMP:
         raise timestamp_out_of_range()
     return micros
 
 
 def checked_date(days: int) -> int:
-    """A finite date within PostgreSQL's range."""
+    """Check that a finite date is within PostgreSQL's range, and return it."""
     if not MIN_DATE <= days < END_DATE:
         raise QueryError("date out of range", "22008")
     return days
@@ -61,12 +62,12 @@ def zone_of(ctx: EvalContext) -> Zone:
 
 
 def local_of(zone: Zone, micros: int) -> int:
-    """The local time of a UTC moment."""
+    """Convert a UTC timestamp to local time."""
     return micros + zone.offset_at(micros) * USECS_PER_SECOND
 
 
 def utc_of(zone: Zone, local: int) -> int:
-    """The UTC moment of a local time."""
+    """Convert a local time to a UTC timestamp."""
     return checked_timestamp(local - zone.offset_of_local(local) * USECS_PER_SECOND)
 
 
@@ -82,14 +83,14 @@ def date_to_timestamp(days: int) -> int:
 
 
 def add_months(local: int, months: int) -> int:
-    """A local time some months later, the day clamped to the month's last."""
+    """Add months to a local time, clamping the day to the end of the month."""
     days, rest = divmod(local, USECS_PER_DAY)
     return _months_later(days, months) + rest
 
 
 @lru_cache(maxsize=4096)
 def _months_later(days: int, months: int) -> int:
-    """The midnight so many months after a date. Most rows of a table share their day with others."""
+    """Add months to a date and return midnight of that day. Cached, because rows often share a date."""
     year, month, day = date_fields(days)
     year_shift, month = divmod(month - 1 + months, 12)
     year, month = year + year_shift, month + 1
@@ -127,7 +128,7 @@ def timestamp_mi_interval(value: int, span: Interval) -> int:
 
 
 def add_in_zone(zone: Zone, value: int, span: Interval) -> int:
-    """timestamptz + interval: months and days by the zone's calendar."""
+    """timestamptz + interval, adding months and days in the zone's local time."""
     if span.months in INFINITE_MONTHS and span.infinity:
         return _infinitely_far(value, span)
     if is_timestamp_infinite(value):
@@ -153,7 +154,7 @@ def timestamptz_mi_interval(ctx: EvalContext, value: int, span: Interval) -> int
 
 @implements("timestamp_mi")
 def timestamp_mi(a: int, b: int) -> Interval:
-    """The time between two timestamps, in days and less."""
+    """The difference between two timestamps, in days and smaller units."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
         return infinite_interval(_infinity_of(a) - _infinity_of(b))
     return justify_hours(Interval(0, 0, a - b))
@@ -165,7 +166,7 @@ def _add_days(days: int, count: int) -> int:
 
 @implements("date_pli")
 def date_pli(days: int, count: int) -> int:
-    """A date some days later."""
+    """date + integer."""
     return _add_days(days, count)
 
 
@@ -177,7 +178,7 @@ def integer_pl_date(count: int, days: int) -> int:
 
 @implements("date_mii")
 def date_mii(days: int, count: int) -> int:
-    """A date some days earlier."""
+    """date - integer."""
     return _add_days(days, -count)
 
 
@@ -234,7 +235,7 @@ def timetzdate_pl(time: TimeTz, days: int) -> int:
 
 @implements("time_pl_interval")
 def time_pl_interval(time: int, span: Interval) -> int:
-    """time + interval, around the clock."""
+    """time + interval, wrapping around midnight."""
     if span.infinity:
         raise QueryError("cannot add infinite interval to time", "22008")
     return (time + span.micros) % USECS_PER_DAY
@@ -242,7 +243,7 @@ def time_pl_interval(time: int, span: Interval) -> int:
 
 @implements("time_mi_interval")
 def time_mi_interval(time: int, span: Interval) -> int:
-    """time - interval, around the clock."""
+    """time - interval, wrapping around midnight."""
     if span.infinity:
         raise QueryError("cannot subtract infinite interval from time", "22008")
     return (time - span.micros) % USECS_PER_DAY
@@ -256,13 +257,13 @@ def time_mi_time(a: int, b: int) -> Interval:
 
 @implements("timetz_pl_interval")
 def timetz_pl_interval(time: TimeTz, span: Interval) -> TimeTz:
-    """timetz + interval, around the clock."""
+    """timetz + interval, wrapping around midnight."""
     return TimeTz(time_pl_interval(time.micros, span), time.zone)
 
 
 @implements("timetz_mi_interval")
 def timetz_mi_interval(time: TimeTz, span: Interval) -> TimeTz:
-    """timetz - interval, around the clock."""
+    """timetz - interval, wrapping around midnight."""
     return TimeTz(time_mi_interval(time.micros, span), time.zone)
 
 
@@ -317,12 +318,12 @@ def generate_series_timestamp(start: int, stop: int, step: Interval) -> Iterator
 
 @implements("generate_series_timestamptz", context=True)
 def generate_series_timestamptz(ctx: EvalContext, start: int, stop: int, step: Interval) -> Iterator[int]:
-    """Timestamps with time zone from start to stop, days and months by the session's zone."""
+    """Generate timestamptz values from start to stop, adding days and months in the session's zone."""
     return series_in_zone(zone_of(ctx), start, stop, step)
 
 
 def series_in_zone(zone: Zone, start: int, stop: int, step: Interval) -> Iterator[int]:
-    """Timestamps with time zone from start to stop, days and months by a zone's calendar."""
+    """Generate timestamptz values from start to stop, adding days and months in the given zone."""
     forward = _check_step(step) > 0
     value = start
     while value <= stop if forward else value >= stop:

@@ -1,7 +1,8 @@
-"""Comparisons among date, time, timetz, timestamp and timestamptz, within a type and across types.
+"""Comparisons of date, time, timetz, timestamp and timestamptz, within a type and across types.
 
-A date compares with timestamps as its midnight, in the session's zone where a zone matters; a date beyond the
-range of timestamps is later than every finite one. Source: PostgreSQL 15, date_cmp_timestamp and similar functions.
+A date is compared with a timestamp as midnight of that day, in the session's zone if the timestamp has a zone. A date
+beyond the range of timestamps is later than every finite timestamp. Source: PostgreSQL 15, date_cmp_timestamp and
+similar functions.
 """
 
 from __future__ import annotations
@@ -36,30 +37,30 @@ for _name, _operator in _OPERATORS.items():
 
 @implements("date_larger", "time_larger", "timestamp_larger")
 def larger(a: int, b: int) -> int:
-    """The later."""
+    """The later of two values."""
     return max(b, a)
 
 
 @implements("date_smaller", "time_smaller", "timestamp_smaller")
 def smaller(a: int, b: int) -> int:
-    """The earlier."""
+    """The earlier of two values."""
     return min(b, a)
 
 
 @implements("timetz_larger")
 def timetz_larger(a: TimeTz, b: TimeTz) -> TimeTz:
-    """The later."""
+    """The later of two values."""
     return a if timetz_sort_key(a) > timetz_sort_key(b) else b
 
 
 @implements("timetz_smaller")
 def timetz_smaller(a: TimeTz, b: TimeTz) -> TimeTz:
-    """The earlier."""
+    """The earlier of two values."""
     return a if timetz_sort_key(a) < timetz_sort_key(b) else b
 
 
 def moment_of_date(_ctx: EvalContext | None, days: int) -> int:
-    """A date as a timestamp that need not be in range."""
+    """Convert a date to a timestamp for comparison. The result may be out of range."""
     if days == DATE_INFINITY:
         return TIMESTAMP_INFINITY
     if days == DATE_MINUS_INFINITY:
@@ -68,14 +69,14 @@ def moment_of_date(_ctx: EvalContext | None, days: int) -> int:
 
 
 def moment_of_local(ctx: EvalContext, local: int) -> int:
-    """A local time as a UTC moment that need not be in range."""
+    """Convert a local time to a UTC timestamp for comparison. The result may be out of range."""
     if is_timestamp_infinite(local) or local == TIMESTAMP_INFINITY - 1:
         return local
     return local - zone_of(ctx).offset_of_local(local) * USECS_PER_SECOND
 
 
 def date_in_zone(ctx: EvalContext, days: int) -> int:
-    """A date's midnight in the session's zone, as a moment that need not be in range."""
+    """Return a date's midnight in the session's zone as a UTC timestamp. The result may be out of range."""
     return moment_of_local(ctx, moment_of_date(ctx, days))
 
 
@@ -106,7 +107,7 @@ for (_left, _right), (_convert_left, _convert_right) in _CONVERSIONS.items():
 
 @implements("overlaps_time", "overlaps_timestamp")
 def overlaps(start1: int | None, end1: int | None, start2: int | None, end2: int | None) -> bool | None:
-    """Whether two periods share a moment; an unknown end may still leave the answer known."""
+    """Whether two periods overlap. The result can be non-NULL even if an endpoint is NULL."""
     return _overlaps(start1, end1, start2, end2)
 
 
@@ -114,7 +115,7 @@ def overlaps(start1: int | None, end1: int | None, start2: int | None, end2: int
 def overlaps_timetz(
     start1: TimeTz | None, end1: TimeTz | None, start2: TimeTz | None, end2: TimeTz | None
 ) -> bool | None:
-    """Whether two periods of timetz share a moment."""
+    """Whether two timetz periods overlap."""
     keys = (None if v is None else timetz_sort_key(v) for v in (start1, end1, start2, end2))
     return _overlaps(*keys)
 

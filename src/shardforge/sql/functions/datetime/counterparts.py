@@ -1,8 +1,9 @@
 """Converts among date, timestamp and timestamptz, so that keys of one type can be looked up by another.
 
-`date`, `timestamp` and `timestamptz` are compared by turning the value of the earlier type into the later one's, in the
-session's time zone. That direction has one counterpart and keeps the order. The other has none, one or two: no local
-time when clocks are set forward, two when they are set back.
+The types are ranked in that order, from "earlier" to "later". A mixed comparison converts the value of the earlier type
+to the later type, in the session's time zone. In that direction each value has exactly one counterpart (equal value),
+and order is preserved. In the opposite direction a value has zero, one or two counterparts, because clock changes make
+local times missing or ambiguous.
 """
 
 from __future__ import annotations
@@ -32,26 +33,26 @@ _LATER: Final[dict[tuple[int, int], Conversion]] = {
     (oids.TIMESTAMP, oids.TIMESTAMPTZ): moment_of_local,
 }
 _DAYS_AROUND: Final = range(-2, 3)
-"""No zone changes its offset twice in so few days."""
+"""No zone changes its offset twice within this many days."""
 
 
 def are_mixed(one: int, other: int) -> bool:
-    """Whether these are two different types of date, timestamp and timestamptz."""
+    """Whether these are two different types among date, timestamp and timestamptz."""
     return one != other and one in _ORDER and other in _ORDER
 
 
 def is_later(one: int, other: int) -> bool:
-    """Whether values of type `other` are compared with `one` as values of `one`."""
+    """Whether a comparison of the two types converts values of `other` to type `one`."""
     return _ORDER.index(one) > _ORDER.index(other)
 
 
 def as_later(source: int, target: int) -> Conversion:
-    """The counterpart of a value in a later type. It may be outside that type's range, but it sorts correctly."""
+    """Return the conversion to a later type. Its results may be out of range, but they sort correctly."""
     return _LATER[source, target]
 
 
 def _offsets(ctx: EvalContext, moment: int) -> set[int]:
-    """Microseconds east of UTC that are in use around a moment."""
+    """Return the UTC offsets, in microseconds east, that apply within two days of a timestamp."""
     zone = zone_of(ctx)
     return {zone.offset_at(moment + days * USECS_PER_DAY) * USECS_PER_SECOND for days in _DAYS_AROUND}
 
@@ -69,7 +70,10 @@ def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tupl
 
 
 def limit(ctx: EvalContext, source: int, target: int, value: int, *, low: bool) -> int:
-    """A lower bound (`low`) on the values of an earlier type that are at least `value`, or the like upper bound."""
+    """Return a lower bound for values of an earlier type that are >= `value`.
+
+    If `low` is False, return an upper bound for the values that are <= `value`.
+    """
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         value += min(_offsets(ctx, value)) if low else max(_offsets(ctx, value))
     return value if target == oids.TIMESTAMP else _day(value)

@@ -1,7 +1,8 @@
-"""EXTRACT and date_part: a field of a date, time, timestamp or interval.
+"""EXTRACT and date_part, which return one field of a date, time, timestamp or interval.
 
-EXTRACT answers numeric with the field's own scale (seconds 6, milliseconds 3), date_part double precision. Of
-infinite values only the fields that grow with time are known, and infinite. Source: PostgreSQL 15, section 9.9.1.
+EXTRACT returns numeric with a scale that depends on the field (6 for seconds, 3 for milliseconds), and date_part
+returns double precision. For an infinite value, monotonically increasing fields are infinite and the others are NULL.
+Source: PostgreSQL 15, section 9.9.1.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def _double(amount: _Scaled) -> float:
 
 
 def _date_field(field: str, year: int, month: int, day: int) -> int | None:
-    """A calendar field, or None when it is none."""
+    """Return a calendar field, or None if `field` does not name one."""
     if field == "day":
         return day
     if field == "month":
@@ -102,7 +103,7 @@ def _date_field(field: str, year: int, month: int, day: int) -> int | None:
 
 
 def _local_field(name: str, field: str, local: int, type_name: str, numeric: bool) -> Number:
-    """A field of a finite local time. Only its time of day or only its date is taken apart."""
+    """Return a field of a finite local time, decomposing only its time of day or only its date."""
     if field == "julian":
         return _julian(split(local), numeric)
     if field in _CLOCK_FIELDS and (amount := _time_field(field, local % USECS_PER_DAY)):
@@ -253,7 +254,7 @@ def _interval(name: str, value: Interval, numeric: bool) -> Number | None:
 
 
 def _interval_18(name: str, value: Interval, numeric: bool) -> Number | None:
-    """From PostgreSQL 18 on, a negative interval has the quarters -1 to -4."""
+    """Extract as PostgreSQL 18 and later do: a negative interval has quarters -1 to -4."""
     if value.months < 0 and not value.infinity and find_field(ascii_lower(abridged(name))) == "quarter":
         quarter = _Scaled(-(-value.months % MONTHS_PER_YEAR // 3) - 1)
         return _numeric(quarter) if numeric else _double(quarter)
@@ -274,7 +275,7 @@ def extract_date(name: str, days: int) -> Decimal | None:
     if field == "epoch":
         return Decimal((days - UNIX_EPOCH_DAYS) * 86400)
     part = _date_field(field, *date_fields(days))
-    assert part is not None, "known fields of dates are all here"
+    assert part is not None, "every known date field is handled"
     return Decimal(part)
 
 
@@ -285,7 +286,7 @@ def date_part_date(name: str, days: int) -> Any:
 
 
 def _register(prefix: str, function: Callable[..., Any], *, context: bool = False) -> None:
-    """Registers EXTRACT and date_part of one type."""
+    """Register EXTRACT and date_part for one type."""
     for key, numeric in ((f"extract_{prefix}", True), (f"{prefix}_part", False)):
         if context:
             implements(key, context=True)(lambda ctx, name, value, numeric=numeric: function(ctx, name, value, numeric))

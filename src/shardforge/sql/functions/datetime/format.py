@@ -1,6 +1,6 @@
-"""to_char of timestamps and intervals.
+"""to_char for timestamps and intervals.
 
-Names of months and days are English (lc_time C). Source: PostgreSQL 15, section 9.8, and DCH_to_char of
+Month and day names are English (lc_time C). Source: PostgreSQL 15, section 9.8, and DCH_to_char of
 src/backend/utils/adt/formatting.c.
 """
 
@@ -48,19 +48,19 @@ class _Moment:
 
     @property
     def shown_year(self) -> int:
-        """The year as written: BC years count from 1, an interval's years as they are."""
+        """The year to display. BC years count from 1, and an interval's years are unchanged."""
         return self.year if self.interval or self.year > 0 else 1 - self.year
 
     @property
     def year_day(self) -> int:
-        """The day of the year; all days of an interval."""
+        """The day of the year, or the total number of days of an interval."""
         if self.interval:
             return (self.year * MONTHS_PER_YEAR + self.month) * 30 + self.day
         return julian_of(self.year, self.month, self.day) - julian_of(self.year, 1, 1) + 1
 
     @property
     def iso_year(self) -> int:
-        """The year of the ISO week, as written."""
+        """The ISO week-numbering year to display."""
         if self.interval:
             return self.year
         year = iso_week(self.year, self.month, self.day)[0]
@@ -77,7 +77,7 @@ def _remainder(value: int, divisor: int) -> int:
 
 
 def _padded(value: int, width: int, node: TemplateNode) -> str:
-    """A number with leading zeros, one more place for a minus sign."""
+    """Pad a number with leading zeros. A minus sign does not count towards the width."""
     if node.fill:
         return str(value)
     return str(value).zfill(width if value >= 0 else width + 1)
@@ -221,7 +221,7 @@ def _hour12(moment: _Moment) -> int:
 
 
 def _fixed(width: int, value: Callable[[_Moment], int]) -> Callable[[_Moment, TemplateNode], str]:
-    """A writer like `_number`, in which a minus sign takes one of the places."""
+    """Like `_number`, but a minus sign counts towards the width."""
     return lambda moment, node: str(value(moment)) if node.fill else str(value(moment)).zfill(width)
 
 
@@ -307,7 +307,7 @@ def _write(moment: _Moment, template: str) -> str:
 
 @implements("timestamp_to_char")
 def timestamp_to_char(value: int, template: str) -> str | None:
-    """to_char of a timestamp; infinity has no form."""
+    """to_char of a timestamp. Returns NULL for infinity."""
     if is_timestamp_infinite(value) or not template:
         return None
     return _write(_Moment(*split(value)), template)

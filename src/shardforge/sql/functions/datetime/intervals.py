@@ -61,7 +61,7 @@ def interval_finite(value: Interval) -> bool:
 
 @implements("interval_um")
 def interval_um(value: Interval) -> Interval:
-    """Minus."""
+    """Unary minus."""
     if value.months in INFINITE_MONTHS and value.infinity:
         return infinite_interval(-value.infinity)
     return checked(-value.months, -value.days, -value.micros)
@@ -69,7 +69,7 @@ def interval_um(value: Interval) -> Interval:
 
 @implements("interval_pl")
 def interval_pl(a: Interval, b: Interval) -> Interval:
-    """Plus, field by field."""
+    """Add two intervals field by field."""
     if (a.months in INFINITE_MONTHS or b.months in INFINITE_MONTHS) and (a.infinity or b.infinity):
         return infinite_interval(a.infinity + b.infinity)
     return checked(a.months + b.months, a.days + b.days, a.micros + b.micros)
@@ -77,7 +77,7 @@ def interval_pl(a: Interval, b: Interval) -> Interval:
 
 @implements("interval_mi")
 def interval_mi(a: Interval, b: Interval) -> Interval:
-    """Minus, field by field."""
+    """Subtract two intervals field by field."""
     if (a.months in INFINITE_MONTHS or b.months in INFINITE_MONTHS) and (a.infinity or b.infinity):
         return infinite_interval(a.infinity - b.infinity)
     return checked(a.months - b.months, a.days - b.days, a.micros - b.micros)
@@ -97,7 +97,7 @@ def _whole(value: float) -> int:
 
 
 def _cascade(months: float, days: float, micros: float) -> Interval:
-    """The interval of fractional fields: what is left of a month becomes days, of a day seconds."""
+    """Build an interval from fractional fields, carrying month fractions to days and day fractions to seconds."""
     whole_months, whole_days = _whole(months), _whole(days)
     month_rest = _round_micro((months - whole_months) * DAYS_PER_MONTH)
     seconds = _round_micro((days - whole_days + month_rest - int(month_rest)) * SECONDS_PER_DAY)
@@ -114,7 +114,7 @@ def _cascade(months: float, days: float, micros: float) -> Interval:
 
 @implements("interval_mul")
 def interval_mul(value: Interval, factor: float) -> Interval:
-    """Times a number."""
+    """Multiply an interval by a number."""
     if value.infinity or math.isinf(factor):
         return infinite_interval(interval_total(value) * factor)
     return _cascade(value.months * factor, value.days * factor, value.micros * factor)
@@ -128,7 +128,7 @@ def mul_d_interval(factor: float, value: Interval) -> Interval:
 
 @implements("interval_div")
 def interval_div(value: Interval, divisor: float) -> Interval:
-    """Divided by a number."""
+    """Divide an interval by a number."""
     if divisor == 0:
         raise QueryError("division by zero", "22012")
     if value.infinity:
@@ -137,7 +137,7 @@ def interval_div(value: Interval, divisor: float) -> Interval:
 
 
 def _settle(upper: int, lower: int, size: int) -> tuple[int, int]:
-    """Moves one unit so that both fields have the same sign."""
+    """Borrow one unit from the upper field, if needed, so that both fields have the same sign."""
     if upper > 0 and lower < 0:
         return upper - 1, lower + size
     if upper < 0 and lower > 0:
@@ -186,18 +186,18 @@ def justify_interval(value: Interval) -> Interval:
 
 @implements("interval_scale")
 def interval_scale(value: Interval, typmod: int) -> Interval:
-    """Cuts to a typmod."""
+    """Round and truncate an interval to a typmod."""
     return apply_interval_typmod(typmod, value)
 
 
 SECONDS_MAX = 1e13
-"""The limit on seconds. More would not fit into an interval's microseconds."""
+"""The upper limit on seconds. Larger values would overflow an interval's microseconds."""
 
 
 @implements("make_interval")
 def make_interval(years: int, months: int, weeks: int, days: int, hours: int, minutes: int, seconds: float) -> Interval:
-    """An interval of its parts."""
-    if not abs(seconds) < SECONDS_MAX:  # or it is no number
+    """Build an interval from its parts."""
+    if not abs(seconds) < SECONDS_MAX:  # also true for NaN
         raise QueryError("interval out of range", "22008")
     micros = hours * USECS_PER_HOUR + minutes * USECS_PER_MINUTE
     return checked(years * 12 + months, weeks * 7 + days, micros + round(seconds * USECS_PER_SECOND))

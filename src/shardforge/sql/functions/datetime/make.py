@@ -1,6 +1,7 @@
-"""The current time in its many forms, and constructors such as make_date.
+"""Functions that return the current time, and constructors such as make_date.
 
-`now()` is the transaction's start. The binder makes `current_date` and its kin from it by casts.
+`now()` is the start time of the transaction. The binder derives `current_date` and similar functions from it by casts.
+
 Source: PostgreSQL 15, section 9.9.5 and table 9.33.
 """
 
@@ -44,13 +45,13 @@ def statement_timestamp(ctx: EvalContext) -> int:
 
 @implements("clock_timestamp", context=True)
 def clock_timestamp(ctx: EvalContext) -> int:
-    """The moment now."""
+    """The current wall-clock time."""
     return ctx.clock_us()
 
 
 @implements("timeofday", context=True)
 def timeofday(ctx: EvalContext) -> str:
-    """The moment now, as text of the old style."""
+    """The current wall-clock time, as text in the traditional Unix format."""
     value = ctx.clock_us()
     zone = zone_of(ctx)
     local = datetime.datetime(2000, 1, 1) + datetime.timedelta(  # noqa: DTZ001 (already local)
@@ -59,7 +60,7 @@ def timeofday(ctx: EvalContext) -> str:
     return f"{local:%a %b %d %H:%M:%S.%f %Y} {zone.abbreviation_at(value)}"
 
 
-# Making ---------------------------------------------------------------------------------------------
+# Constructors ---------------------------------------------------------------------------------------
 
 
 def _make_days(year: int, month: int, day: int) -> int:
@@ -74,7 +75,7 @@ def _make_days(year: int, month: int, day: int) -> int:
 
 
 def _make_micros(hour: int, minute: int, second: float) -> int:
-    bad = not abs(second) < SECONDS_PER_DAY  # or it is no number
+    bad = not abs(second) < SECONDS_PER_DAY  # also true for NaN
     micros = 0 if bad else round(second * USECS_PER_SECOND)
     total = (hour * 60 + minute) * 60 * USECS_PER_SECOND + micros
     if (

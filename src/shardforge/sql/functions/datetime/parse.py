@@ -1,7 +1,7 @@
-"""to_date and to_timestamp: text read by a template.
+"""to_date and to_timestamp, which parse text according to a template.
 
-Outside FX mode a separator or space of the template matches at most one of the text, spaces are skipped before and
-after fields, and a literal matches any character, as in PostgreSQL 12 and later. Source: PostgreSQL 15, section
+Outside FX mode, as in PostgreSQL 12 and later, a separator or space in the template matches at most one separator or
+space in the text, spaces around fields are skipped, and a literal matches any character. Source: PostgreSQL 15, section
 9.8, and DCH_from_char and do_to_timestamp of src/backend/utils/adt/formatting.c.
 """
 
@@ -50,9 +50,9 @@ _INTEGER = TokenPattern(r"\s*+[+-]?\d+", re.ASCII)
 _YEAR_WITH_COMMA = TokenPattern(r"\s*+([+-]?\d{1,4000}),([+-]?\d{1,3})", re.ASCII)
 _LETTERS = re.compile("[A-Za-z]{1,10}")
 _ZONES_SINCE = 17
-"""The version of PostgreSQL from which TZ and OF are read."""
+"""The first PostgreSQL version that parses TZ and OF."""
 _DIGITS_MAX = 4000
-"""Python refuses to read many more."""
+"""Python refuses to convert much longer digit strings to int."""
 _HINT = 'If your source string is not fixed-width, try using the "FM" modifier.'
 _SIMPLE = {
     "HH24": "hh",
@@ -84,7 +84,7 @@ def _invalid(message: str, detail: str = "", hint: str = "") -> QueryError:
 
 
 def _recent_year(year: int) -> int:
-    """The year near 2020 that a year of fewer than four digits means."""
+    """Expand a year of fewer than four digits to the matching year nearest to 2020."""
     if year < 70:
         return year + 2000
     if year < 100:
@@ -95,7 +95,7 @@ def _recent_year(year: int) -> int:
 
 
 class _Reader:
-    """Reads text by a template into `values`; a field read twice must agree with itself."""
+    """Parses text into `values` according to a template. A repeated field must have the same value each time."""
 
     def __init__(self, text: str, template: str, *, standard: bool, reads_zones: bool) -> None:
         self.reads_zones = reads_zones
@@ -205,7 +205,7 @@ class _Reader:
             self.number(node, position)
 
     def whole_zone(self, node: TemplateNode, position: int) -> None:
-        """OF is an offset with or without minutes. TZ is the longest abbreviation that comes next, or an offset."""
+        """Parse OF (an offset with optional minutes) or TZ (the longest matching abbreviation, or an offset)."""
         if not self.reads_zones:
             raise QueryError(f'formatting field "{node.text}" is only supported in to_char', "0A000")
         letters = _LETTERS.match(self.text, self.at) if node.name == "TZ" else None
@@ -274,7 +274,7 @@ class _Reader:
         self.at = match.end()
 
     def ends_before_digits(self, position: int) -> bool:
-        """Whether what follows a field cannot be taken for its digits."""
+        """Whether the template node after a field cannot be mistaken for more of the field's digits."""
         if self.nodes[position].ordinal or position + 1 == len(self.nodes):
             return True
         following = self.nodes[position + 1]
@@ -283,7 +283,7 @@ class _Reader:
         return not following.text.isdigit()
 
     def integer(self, node: TemplateNode, position: int, width: int) -> tuple[int, int]:
-        """An integer and how many characters it took."""
+        """Parse an integer, and return it with the number of characters consumed."""
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
             yield_point()
             self.at += 1
@@ -334,10 +334,10 @@ class _Reader:
 
 
 class Reading:
-    """A text read by a template, as a date, a time and perhaps a zone."""
+    """The result of parsing text with a template: a date, a time and an optional zone offset."""
 
     def __init__(self, text: str, template: str, *, standard: bool = False, reads_zones: bool = False) -> None:
-        """`standard`: the text must have all that the template has, exactly, and no more. Raises: 22007, 22008."""
+        """Parse `text`. With `standard`, it must match the whole template exactly. Raises: 22007, 22008."""
         reader = _Reader(text, template, standard=standard, reads_zones=reads_zones)
         reader.run()
         self.text = text
@@ -479,7 +479,7 @@ def _read(ctx: EvalContext, text: str, template: str) -> Reading:
 
 @implements("to_date", context=True)
 def to_date(ctx: EvalContext, text: str, template: str) -> int:
-    """A date read by a template."""
+    """Parse a date according to a template."""
     found = _read(ctx, text, template)
     days = found.days()
     if not is_valid_julian(found.year, found.month) or not MIN_DATE <= days < END_DATE:
@@ -489,7 +489,7 @@ def to_date(ctx: EvalContext, text: str, template: str) -> int:
 
 @implements("to_timestamp", context=True)
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
-    """A timestamptz read by a template, in the session's zone unless the text has an offset."""
+    """Parse a timestamptz according to a template, in the session's zone unless the text has an offset."""
     found = _read(ctx, text, template)
     local = found.local()
     offset = found.offset

@@ -1,7 +1,7 @@
-"""Templates of to_char, to_date and to_timestamp, such as 'FMDay, DD Month YYYY', into nodes.
+"""Parses the templates of to_char, to_date and to_timestamp, such as 'FMDay, DD Month YYYY', into nodes.
 
-Key words are recognized in the spellings PostgreSQL lists (Month, MONTH and month, not mOnTh). Source: PostgreSQL
-15, tables 9.27 and 9.28.
+Keywords are recognized only in the spellings that PostgreSQL lists (Month, MONTH and month, but not mOnTh). Source:
+PostgreSQL 15, tables 9.27 and 9.28.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class NodeKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TemplateNode:
-    """A field (`text` is its key word as spelt) or a literal character."""
+    """A field (`text` is its keyword as written) or a literal character."""
 
     kind: NodeKind
     text: str
@@ -53,7 +53,7 @@ class TemplateNode:
 
     @property
     def name(self) -> str:
-        """The key word in upper case."""
+        """The keyword in upper case."""
         return self.text.upper()
 
 
@@ -169,7 +169,7 @@ def parse_template(template: str) -> Sequence[TemplateNode]:
 
 
 def _quoted(template: str, at: int, nodes: list[TemplateNode]) -> int:
-    """Adds a quoted literal's characters; answers where it ends."""
+    """Append the characters of a quoted literal to `nodes`, and return the position after it."""
     while at < len(template) and template[at] != '"':
         yield_point()
         if template[at] == "\\" and at + 1 < len(template):

@@ -47,7 +47,7 @@ _YEAR_STEPS = {"year": 1, "decade": 10, "century": 100, "millennium": 1000}
 
 
 def _first_year(unit: str, year: int) -> int:
-    """The year a decade, century or millennium begins with."""
+    """Return the first year of the decade, century or millennium that contains `year`."""
     step = _YEAR_STEPS[unit]
     if step <= 10:
         return year // step * step
@@ -57,7 +57,7 @@ def _first_year(unit: str, year: int) -> int:
 
 
 def truncate_local(unit: str, name: str, local: int, type_name: str) -> int:
-    """A local time cut to `unit` (named `name` by the caller)."""
+    """Truncate a local time to `unit`. `name` is the unit as the user wrote it, for error messages."""
     step = _STEPS.get(unit)
     if step is not None:
         return local // step * step
@@ -134,7 +134,7 @@ def interval_trunc(name: str, value: Interval) -> Interval:
 
 @implements("timestamp_bin", "timestamptz_bin")
 def date_bin(stride: Interval, source: int, origin: int) -> int:
-    """The start of the bin of length `stride`, counted from `origin`, that `source` falls in."""
+    """Return the start of the bin that contains `source`. Bins have length `stride` and align with `origin`."""
     if is_timestamp_infinite(source):
         return source
     if is_timestamp_infinite(origin):
@@ -153,14 +153,14 @@ def date_bin(stride: Interval, source: int, origin: int) -> int:
 
 @implements("timestamp_age")
 def timestamp_age(a: int, b: int) -> Interval:
-    """The calendar time from b to a, in years, months, days and less."""
+    """The calendar difference a - b, in years, months, days and smaller units."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
         return timestamp_mi(a, b)
     return _difference(a, b, 1) if a >= b else _difference(b, a, -1)
 
 
 def _difference(later: int, earlier: int, sign: int) -> Interval:
-    """Field by field, borrowing upward. The month whose length is borrowed is that of the earlier moment."""
+    """Subtract field by field. A borrowed month has the length of the earlier timestamp's month."""
     year, month, day = date_fields(later // USECS_PER_DAY)
     first_year, first_month, first_day = date_fields(earlier // USECS_PER_DAY)
     months, days = (year - first_year) * MONTHS_PER_YEAR + month - first_month, day - first_day
@@ -174,7 +174,7 @@ def _difference(later: int, earlier: int, sign: int) -> Interval:
 
 @implements("timestamptz_age", context=True)
 def timestamptz_age(ctx: EvalContext, a: int, b: int) -> Interval:
-    """The calendar time from b to a as seen in the session's zone."""
+    """The calendar difference a - b in the session's zone."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
         return timestamp_mi(a, b)
     zone = zone_of(ctx)
@@ -188,13 +188,13 @@ def _today(ctx: EvalContext) -> int:
 
 @implements("age(timestamp without time zone)", context=True)
 def age(ctx: EvalContext, value: int) -> Interval:
-    """The calendar time up to today's midnight."""
+    """The calendar difference between today's midnight and `value`."""
     return timestamp_age(_today(ctx), value)
 
 
 @implements("age(timestamp with time zone)", context=True)
 def age_with_zone(ctx: EvalContext, value: int) -> Interval:
-    """The calendar time up to today's midnight in the session's zone."""
+    """The calendar difference between today's midnight and `value`, in the session's zone."""
     return timestamptz_age(ctx, utc_of(zone_of(ctx), _today(ctx)), value)
 
 

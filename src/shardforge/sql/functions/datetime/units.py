@@ -1,6 +1,6 @@
-"""Names of date/time fields as EXTRACT, date_part and date_trunc take them, and the errors about them.
+"""Resolves the field names that EXTRACT, date_part and date_trunc accept, and builds errors for bad ones.
 
-Source: PostgreSQL 15, section 9.9.1 and its unit key words.
+Source: PostgreSQL 15, section 9.9.1 and its unit keywords.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _EXTRA = {
 
 @lru_cache(maxsize=64)
 def find_unit(name: str) -> str:
-    """The field a unit name means, aliases and PostgreSQL's ten-letter cut included; "" when unknown."""
+    """Resolve a unit name or alias to a field, or "" if unknown. As in PostgreSQL, only ten letters count."""
     key = name[:10]
     return UNITS.get(key) or _EXTRA.get(key, "")
 
 
 @lru_cache(maxsize=64)
 def find_field(name: str) -> str:
-    """Look up a unit as `find_unit` does, or a field that only EXTRACT knows: epoch, dow, julian and so on."""
+    """Look up a unit as `find_unit` does, or a field that only EXTRACT accepts: epoch, dow, julian and so on."""
     unit = find_unit(name)
     if unit:
         return unit
@@ -38,10 +38,10 @@ def find_field(name: str) -> str:
 
 
 def not_recognized(unit: str, type_name: str) -> QueryError:
-    """22023: no such field."""
+    """Build the error (22023) for an unknown field."""
     return QueryError(f'unit "{unit}" not recognized for type {type_name}', "22023")
 
 
 def not_supported(unit: str, type_name: str, detail: str = "") -> QueryError:
-    """0A000: a field this type does not have."""
+    """Build the error (0A000) for a field that the type does not have."""
     return QueryError(f'unit "{unit}" not supported for type {type_name}', "0A000", detail=detail)

@@ -1,7 +1,8 @@
-"""AT TIME ZONE, and the conversions among dates, times and timestamps.
+"""AT TIME ZONE, and conversions among dates, times and timestamps.
 
-A zone is named by an abbreviation, a full name or a POSIX specification, in this order. Local times in a gap
-take the offset before it, ambiguous ones the offset after. Source: PostgreSQL 15, section 9.9.4.
+A zone name is resolved as an abbreviation, a full name or a POSIX specification, in that order. A local time that falls
+in a daylight-saving gap uses the offset before the transition, and an ambiguous one uses the offset after it. Source:
+PostgreSQL 15, section 9.9.4.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from shardforge.sql.types.values import Interval, TimeTz
 
 
 def find_named_zone(name: str) -> tz.Zone:
-    """The zone of an abbreviation, full name or POSIX specification; 22023 when unknown."""
+    """Resolve an abbreviation, full name or POSIX specification to a zone. Raises: 22023 if it is unknown."""
     return _named(name)[0]
 
 
@@ -58,7 +59,7 @@ def _named(name: str) -> tuple[tz.Zone, bool]:
 
 @implements("timestamp_zone")
 def timestamp_zone(name: str, local: int) -> int:
-    """The moment when clocks in a zone show a local time."""
+    """Convert a local time in the named zone to a timestamptz."""
     if is_timestamp_infinite(local):
         return local
     zone, changing = _named(name)
@@ -68,7 +69,7 @@ def timestamp_zone(name: str, local: int) -> int:
 
 @implements("timestamptz_zone")
 def timestamptz_zone(name: str, value: int) -> int:
-    """The local time in a zone at a moment."""
+    """Convert a timestamptz to local time in the named zone."""
     if is_timestamp_infinite(value):
         return value
     return checked_timestamp(value + _offset_at(name, value) * USECS_PER_SECOND)
@@ -82,7 +83,7 @@ def _offset_at(name: str, value: int) -> int:
 
 @implements("timetz_zone", context=True)
 def timetz_zone(ctx: EvalContext, name: str, time: TimeTz) -> TimeTz:
-    """A time as clocks in a zone show it; a zone with rules is taken as of this transaction."""
+    """Convert a timetz to the named zone, using the zone's offset at the start of the transaction."""
     return _move_timetz(time, _offset_at(name, ctx.transaction_us))
 
 
@@ -104,7 +105,7 @@ def _interval_offset(zone: Interval) -> int:
 
 @implements("timestamp_izone")
 def timestamp_izone(zone: Interval, local: int) -> int:
-    """The moment when clocks at an offset show a local time."""
+    """Convert a local time at a fixed offset to a timestamptz."""
     if is_timestamp_infinite(local):
         return local
     return checked_timestamp(local - _interval_offset(zone) * USECS_PER_SECOND)
@@ -112,7 +113,7 @@ def timestamp_izone(zone: Interval, local: int) -> int:
 
 @implements("timestamptz_izone")
 def timestamptz_izone(zone: Interval, value: int) -> int:
-    """The local time at a fixed offset at a moment."""
+    """Convert a timestamptz to local time at a fixed offset."""
     if is_timestamp_infinite(value):
         return value
     return checked_timestamp(value + _interval_offset(zone) * USECS_PER_SECOND)
@@ -120,31 +121,31 @@ def timestamptz_izone(zone: Interval, value: int) -> int:
 
 @implements("timetz_izone")
 def timetz_izone(zone: Interval, time: TimeTz) -> TimeTz:
-    """A time as clocks at an offset show it."""
+    """Convert a timetz to a fixed offset."""
     return _move_timetz(time, _interval_offset(zone))
 
 
 @implements("timetz_at_local", context=True)
 def timetz_at_local(ctx: EvalContext, time: TimeTz) -> TimeTz:
-    """A time as clocks in the session's zone show it, as of this transaction."""
+    """Convert a timetz to the session's zone, using the zone's offset at the start of the transaction."""
     return _move_timetz(time, zone_of(ctx).offset_at(ctx.transaction_us))
 
 
 @implements("timestamptz_pl_interval_at_zone")
 def date_add(value: int, span: Interval, name: str) -> int:
-    """timestamptz + interval, by the calendar of a named zone."""
+    """timestamptz + interval, adding days and months in the named zone."""
     return add_in_zone(find_named_zone(name), value, span)
 
 
 @implements("timestamptz_mi_interval_at_zone")
 def date_subtract(value: int, span: Interval, name: str) -> int:
-    """timestamptz - interval, by the calendar of a named zone."""
+    """timestamptz - interval, subtracting days and months in the named zone."""
     return date_add(value, interval_um(span), name)
 
 
 @implements("generate_series_timestamptz_at_zone")
 def generate_series_at_zone(start: int, stop: int, step: Interval, name: str) -> Iterator[int]:
-    """Timestamps with time zone from start to stop, by the calendar of a named zone."""
+    """Generate timestamptz values from start to stop, adding days and months in the named zone."""
     return series_in_zone(find_named_zone(name), start, stop, step)
 
 
@@ -190,7 +191,7 @@ def timestamptz_date(ctx: EvalContext, value: int) -> int:
 
 @implements("timestamp_time")
 def timestamp_time(value: int) -> int | None:
-    """timestamp to time; infinity has none."""
+    """timestamp to time. Returns NULL for infinity."""
     return None if is_timestamp_infinite(value) else value % USECS_PER_DAY
 
 
@@ -245,7 +246,7 @@ def time_interval(time: int) -> Interval:
 
 @implements("interval_time")
 def interval_time(value: Interval) -> int:
-    """interval to time, around the clock."""
+    """interval to time, modulo 24 hours."""
     if value.infinity:
         raise QueryError("cannot convert infinite interval to time", "22008")
     return value.micros % USECS_PER_DAY

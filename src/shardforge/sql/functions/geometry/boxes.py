@@ -54,7 +54,7 @@ def _area(box: Box) -> float:
 
 
 def _by_size(prefix: str, size: Callable[[Any], float]) -> None:
-    """The comparisons of shapes by their area."""
+    """Register the operators that compare shapes by area."""
 
     def comparison(compare: Numbers) -> Callable[..., bool]:
         return lambda a, b: compare(size(a), size(b))
@@ -108,7 +108,7 @@ def box_intersect(a: Box, b: Box) -> Box | None:
 
 @implements("boxes_bound_box")
 def bound_box(a: Box, b: Box) -> Box:
-    """The smallest box around both."""
+    """The smallest box that contains both."""
     return (
         (upper(a[0][0], b[0][0]), upper(a[0][1], b[0][1])),
         (lower(a[1][0], b[1][0]), lower(a[1][1], b[1][1])),
@@ -140,7 +140,10 @@ implements("dist_bs")(lambda box, segment: dist_sb(segment, box))
 
 @implements("close_sb")
 def close_sb(segment: Segment, box: Box) -> Point | None:
-    """The box's point that is nearest to a segment; where they meet, the segment's that is nearest to the center."""
+    """Return the point of the box that is closest to the segment.
+
+    If they intersect, return the point of the segment that is closest to the box's center.
+    """
     if meets_box(segment, box):
         return nearest_on_segment(segment, middle(*box))[1]
     return or_none(_nearest_side(box, segment))
@@ -148,7 +151,7 @@ def close_sb(segment: Segment, box: Box) -> Point | None:
 
 @implements("inter_lb")
 def inter_lb(line: Line, box: Box) -> bool:
-    """Whether a line meets a box."""
+    """Whether a line intersects a box."""
     return any(crossing_with_line(side, line) is not None for side in sides(box))
 
 
@@ -169,7 +172,7 @@ implements("circle_diameter")(lambda circle: multiply(circle[1], 2.0))
 
 
 def _edges(place: int) -> tuple[Callable[[Circle], float], Callable[[Circle], float]]:
-    """A circle's least and greatest x (place 0) or y (1)."""
+    """Return functions for a circle's minimum and maximum x (if `place` is 0) or y (if it is 1)."""
     return (
         lambda circle: subtract(circle[0][place], circle[1]),
         lambda circle: add(circle[0][place], circle[1]),
@@ -190,7 +193,7 @@ implements("circle_overabove")(lambda a, b: greater_equal(_bottom(a), _bottom(b)
 
 @implements("circle_same")
 def circle_same(a: Circle, b: Circle) -> bool:
-    """Whether two circles are the same. NaN is as good as NaN."""
+    """Whether two circles are the same. NaN equals NaN."""
     same_radius = same(a[1], b[1]) or (math.isnan(a[1]) and math.isnan(b[1]))
     return same_radius and same_point(a[0], b[0])
 
@@ -218,7 +221,7 @@ implements("circle_div_pt")(lambda circle, by: (turned_back(circle[0], by), divi
 
 @implements("circle_box")
 def circle_box(circle: Circle) -> Box:
-    """The square inside a circle."""
+    """The square inscribed in a circle."""
     (x, y), radius = circle
     half = divide(radius, math.sqrt(2.0))
     return (add(x, half), add(y, half)), (subtract(x, half), subtract(y, half))
@@ -226,18 +229,18 @@ def circle_box(circle: Circle) -> Box:
 
 @implements("box_circle")
 def box_circle(box: Box) -> Circle:
-    """The circle around a box."""
+    """The circle circumscribed around a box."""
     center = middle(*box)
     return center, distance(center, box[0])
 
 
 POINTS_MAX: Final = 10_000_000
-"""The limit on the points of a polygon made from a circle. That many take a gigabyte."""
+"""The maximum number of points in a polygon built from a circle. At this limit the points use a gigabyte."""
 
 
 @implements("circle_poly")
 def circle_poly(count: int, circle: Circle) -> Points:
-    """A circle as a polygon with so many points."""
+    """Approximate a circle by a polygon with `count` points."""
     (x, y), radius = circle
     if is_zero(radius):
         raise QueryError("cannot convert circle with radius zero to polygon", "0A000")

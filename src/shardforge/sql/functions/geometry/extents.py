@@ -12,7 +12,7 @@ from shardforge.sql.types.contrib.cube import Cube, ranges
 from shardforge.sql.types.geometry import EPSILON, Box, Circle, Point
 
 Extent = tuple[float, float]
-"""(least x, greatest x)"""
+"""(minimum x, maximum x)"""
 _ROUNDING: Final = 1e-12
 """An upper bound on the relative error of rounding."""
 
@@ -30,7 +30,7 @@ def _of_circle(circle: Circle) -> Extent:
 
 
 def _of_cube(cube: Cube) -> Extent:
-    """A cube without dimensions is in any other: it has no edge that would tell."""
+    """A zero-dimensional cube is contained in every cube, so it has no usable extent and gets NaN."""
     return ranges(cube)[0] if cube[0] else (math.nan, math.nan)
 
 

@@ -38,7 +38,7 @@ from shardforge.sql.types.geometry import VERTICAL, Line, Point, Segment, line_t
 
 
 def or_none(found: tuple[float, Point]) -> Point | None:
-    """The nearest point, None where there is no distance."""
+    """Return the closest point, or None if the distance is NaN."""
     return None if math.isnan(found[0]) else found[1]
 
 
@@ -93,13 +93,13 @@ def line_perp(one: Line, other: Line) -> bool:
 
 
 def _counts(value: float) -> bool:
-    """Whether a factor of a line says how it compares to another one."""
+    """Whether a line coefficient can be used to compute the ratio between two lines' coefficients."""
     return not is_zero(value) and not math.isnan(value)
 
 
 @implements("line_eq")
 def line_eq(one: Line, other: Line) -> bool:
-    """Whether two lines are the same. Their factors need not be."""
+    """Whether two lines are the same. Their coefficients may differ by a common factor."""
     ratio = next((divide(a, b) for a, b in zip(one, other, strict=True) if _counts(b)), 1.0)
     if all(same(a, multiply(ratio, b)) for a, b in zip(one, other, strict=True)):
         return True
@@ -122,7 +122,7 @@ implements("close_pl")(lambda point, line: or_none(nearest_on_line(line, point))
 
 @implements("on_pl")
 def on_line(point: Point, line: Line) -> bool:
-    """Whether a point fulfils the line's equation."""
+    """Whether a point satisfies the line's equation."""
     return is_zero(add(add(multiply(line[0], point[0]), multiply(line[1], point[1])), line[2]))
 
 

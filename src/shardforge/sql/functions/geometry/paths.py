@@ -36,7 +36,7 @@ from shardforge.sql.types.geometry import Circle, Path, Point, Points, Segment, 
 
 
 def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
-    """The segments between points, from the last to the first one before all others if it is closed."""
+    """Yield the segments between consecutive points. For a closed path, the closing segment comes first."""
     if closed:
         yield points[-1], points[0]
     for edge in pairwise(points):
@@ -82,7 +82,7 @@ def path_area(path: Path) -> float | None:
 
 @implements("path_inter")
 def path_inter(one: Path, other: Path) -> bool:
-    """Whether two paths meet."""
+    """Whether two paths intersect."""
     if not overlap(bounds(one[1]), bounds(other[1])):
         return False
     return any(
@@ -91,7 +91,7 @@ def path_inter(one: Path, other: Path) -> bool:
 
 
 def _least(distances: Iterator[float]) -> float | None:
-    """The least distance; None where there is none at all."""
+    """Return the minimum distance, or None if there are no distances."""
     first = next(distances, None)
     return None if first is None else reduce(lambda best, other: lower(other, best), distances, first)
 
@@ -170,7 +170,7 @@ implements("poly_overabove")(lambda a, b: bounds(a)[1][1] >= bounds(b)[1][1])
 
 @implements("poly_circle")
 def poly_circle(polygon: Points) -> Circle:
-    """The circle around the middle of the points, with their mean distance from it."""
+    """Return the circle centered on the average of the points, with their mean distance as its radius."""
     x, y = reduce(moved, each(polygon), (0.0, 0.0))
     count = float(len(polygon))
     center = (divide(x, count), divide(y, count))
@@ -182,7 +182,7 @@ implements("poly_center")(lambda polygon: poly_circle(polygon)[0])
 
 @implements("poly_same")
 def poly_same(a: Points, b: Points) -> bool:
-    """Whether two polygons have the same points, from any one on and in either direction."""
+    """Whether two polygons have the same sequence of points, from any starting point and in either direction."""
     if len(a) != len(b):
         return False
     for start, point in enumerate(b):
@@ -223,10 +223,11 @@ implements("poly_contained")(lambda inner, outer: poly_contain(outer, inner))
 
 
 def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
-    """Whether a segment lies in a polygon.
+    """Whether a segment lies inside a polygon.
 
-    Where it crosses an edge or touches it, its parts are asked on their own about the edges that follow, and then the
-    whole goes on there. What is still to be asked: (start, end, number of the next edge, whether it has crossed one).
+    If the segment crosses or touches an edge, its parts are checked separately against the remaining edges, and then
+    the check of the whole segment resumes at the next edge. Each entry of the work list is (start, end, index of the
+    next edge, whether the segment has crossed an edge).
     """
     left = [(start, end, 0, False)]
     while left:
@@ -256,7 +257,7 @@ def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
 
 
 def _beyond(touching: Point, other: Point, edge: Segment) -> list[Segment]:
-    """The parts of a segment that reach beyond an edge, if it has one end on that edge and runs along it."""
+    """Return the part of a segment that extends past an edge, if it starts on that edge and runs along it."""
     if same_point(touching, edge[0]):
         ends: tuple[Point, ...] = (edge[1],)
     else:

@@ -1,7 +1,7 @@
-"""Distances, intersections and closest points of shapes, which their functions and operators are made of.
+"""Distance, intersection and closest-point primitives that the geometric functions are built on.
 
-The steps and their order are PostgreSQL's, because rounding makes others visible. `types.geometry` says how shapes are
-kept. Source: PostgreSQL 15, src/backend/utils/adt/geo_ops.c.
+The operations and their order match PostgreSQL's, because any other order would round differently. `types.geometry`
+defines how shapes are represented. Source: PostgreSQL 15, src/backend/utils/adt/geo_ops.c.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from shardforge.sql.types.geometry import (
 )
 
 ON_EDGE: Final = 2
-"""`place_in` says so of a point on the edge."""
+"""The result of `place_in` for a point on the polygon's boundary."""
 
 # ---------------------------------------------------------------- numbers that are equal within EPSILON
 
@@ -72,7 +72,7 @@ def upper(a: float, b: float) -> float:
 
 
 def hypotenuse(x: float, y: float) -> float:
-    """The third side of a right-angled triangle. The C library's own function rounds otherwise."""
+    """Compute a hypotenuse as PostgreSQL does. The C library's hypot rounds differently."""
     if math.isinf(x) or math.isinf(y):
         return math.inf
     if x != x or y != y:
@@ -97,7 +97,7 @@ def distance(a: Point, b: Point) -> float:
 
 
 def inverse_slope(a: Point, b: Point) -> float:
-    """The slope of what is perpendicular to the line through two points."""
+    """The slope of the perpendicular to the line through two points."""
     if same(a[0], b[0]):
         return 0.0
     if same(a[1], b[1]):
@@ -116,7 +116,7 @@ def moved_back(a: Point, by: Point) -> Point:
 
 
 def turned(a: Point, by: Point) -> Point:
-    """The product of two points, as of complex numbers: `a` turned and scaled around the origin."""
+    """Multiply two points as complex numbers, which rotates and scales `a` around the origin."""
     return (
         subtract(multiply(a[0], by[0]), multiply(a[1], by[1])),
         add(multiply(a[0], by[1]), multiply(a[1], by[0])),
@@ -124,7 +124,7 @@ def turned(a: Point, by: Point) -> Point:
 
 
 def turned_back(a: Point, by: Point) -> Point:
-    """The quotient of two points, as of complex numbers."""
+    """Divide two points as complex numbers."""
     square = add(multiply(by[0], by[0]), multiply(by[1], by[1]))
     return (
         divide(add(multiply(a[0], by[0]), multiply(a[1], by[1])), square),
@@ -133,7 +133,7 @@ def turned_back(a: Point, by: Point) -> Point:
 
 
 def middle(a: Point, b: Point) -> Point:
-    """Halfway between two points."""
+    """The midpoint of two points."""
     return divide(add(a[0], b[0]), 2.0), divide(add(a[1], b[1]), 2.0)
 
 
@@ -155,7 +155,7 @@ def crossing_of_lines(one: Line, other: Line) -> Point | None:
         subtract(multiply(b, other_c), multiply(other_b, c)), subtract(multiply(a, other_b), multiply(other_a, b))
     )
     y = divide(-add(multiply(a, x), c), b)
-    return x + 0.0, y + 0.0  # no -0
+    return x + 0.0, y + 0.0  # normalize -0
 
 
 def line_of(segment: Segment) -> Line:
@@ -164,7 +164,7 @@ def line_of(segment: Segment) -> Line:
 
 
 def on_segment(point: Point, segment: Segment) -> bool:
-    """Whether the way over the point is no longer than the segment."""
+    """Whether a point is on a segment, meaning that its distances to the ends add up to the segment's length."""
     return same(distance(point, segment[0]) + distance(point, segment[1]), distance(*segment))
 
 
@@ -185,7 +185,7 @@ def crossing(one: Segment, other: Segment) -> Point | None:
 
 
 def nearest_on_line(line: Line, point: Point) -> tuple[float, Point]:
-    """(distance, the line's point that is nearest to another); NaN where there is none."""
+    """Return the distance to the line and its closest point. The distance is NaN if there is no such point."""
     a, b, _ = line
     rise = VERTICAL if is_zero(a) else 0.0 if is_zero(b) else divide(b, a)
     found = crossing_of_lines(line_through(point, rise), line)
@@ -193,7 +193,7 @@ def nearest_on_line(line: Line, point: Point) -> tuple[float, Point]:
 
 
 def nearest_to_line(segment: Segment, line: Line) -> tuple[float, Point]:
-    """(distance, the segment's point that is nearest to a line)"""
+    """Return the distance between a segment and a line, and the segment's closest point."""
     found = crossing_with_line(segment, line)
     if found is not None:
         return 0.0, found
@@ -202,18 +202,18 @@ def nearest_to_line(segment: Segment, line: Line) -> tuple[float, Point]:
 
 
 def nearest_on_segment(segment: Segment, point: Point) -> tuple[float, Point]:
-    """(distance, the segment's point that is nearest to another)"""
+    """Return the distance from a point to a segment, and the segment's closest point."""
     _, found = nearest_to_line(segment, line_through(point, inverse_slope(*segment)))
     return distance(found, point), found
 
 
 def nearest(found: Iterable[tuple[float, Point]]) -> tuple[float, Point]:
-    """The first of the points with the least distance."""
+    """Return the first (distance, point) pair with the minimum distance."""
     return reduce(lambda best, other: other if nan_lt(other[0], best[0]) else best, found)
 
 
 def nearest_between(on: Segment, to: Segment) -> tuple[float, Point]:
-    """(distance, the first segment's point that is nearest to the second)"""
+    """Return the distance between two segments, and the point of `on` that is closest to `to`."""
     found = crossing(on, to)
     if found is not None:
         return 0.0, found
@@ -231,7 +231,7 @@ def nearest_between(on: Segment, to: Segment) -> tuple[float, Point]:
 
 
 def bounds(points: Sequence[Point]) -> Box:
-    """The smallest box around points."""
+    """The bounding box of the points."""
     low_x, low_y = high_x, high_y = points[0]
     for part in parts(points):
         for x, y in part:
@@ -263,7 +263,7 @@ def box_within(inner: Box, outer: Box) -> bool:
 
 
 def in_box(point: Point, box: Box) -> bool:
-    """Whether a point lies in a box or on its edge, to the last digit."""
+    """Whether a point lies in a box or on its edge, compared exactly without tolerance."""
     (high_x, high_y), (low_x, low_y) = box
     return high_x >= point[0] >= low_x and high_y >= point[1] >= low_y
 
@@ -285,7 +285,7 @@ def meets_box(segment: Segment, box: Box) -> bool:
 
 
 def nearest_in_box(box: Box, point: Point) -> tuple[float, Point]:
-    """(distance, the box's point that is nearest to another)"""
+    """Return the distance from a point to a box, and the box's closest point."""
     return (0.0, point) if in_box(point, box) else nearest(nearest_on_segment(side, point) for side in sides(box))
 
 
@@ -293,7 +293,10 @@ def nearest_in_box(box: Box, point: Point) -> tuple[float, Point]:
 
 
 def place_in(point: Point, points: Sequence[Point]) -> int:
-    """0 for a point outside of a polygon, `ON_EDGE`, or 1 inside: a ray from there to the right crosses its edge."""
+    """Return 0 if a point is outside a polygon, 1 if it is inside, or `ON_EDGE`.
+
+    It counts the signed crossings of the polygon's edges with a ray that extends to the right from the point.
+    """
     crossed = 0
     x, y = point
     before_x, before_y = subtract(points[-1][0], x), subtract(points[-1][1], y)
@@ -309,7 +312,11 @@ def place_in(point: Point, points: Sequence[Point]) -> int:
 
 
 def _crossed(x: float, y: float, before_x: float, before_y: float) -> int | None:
-    """An edge's crossing of the ray: twice its direction, half of that if it ends there, None if it has the origin."""
+    """Return how an edge crosses the positive x axis.
+
+    The result is 2 or -2 for a full crossing, depending on its direction, 1 or -1 if the edge ends on the axis, 0 if it
+    does not cross, and None if it contains the origin.
+    """
     if is_zero(y):
         if is_zero(x):
             return None

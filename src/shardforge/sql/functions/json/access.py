@@ -1,6 +1,6 @@
-"""Reading json, the type that keeps its text: operators and functions answer slices of the text as typed.
+"""Accessors for json, which stores its input text verbatim. Results are slices of that text.
 
-Of equal keys the last counts when one is asked for; json_each and json_object_keys show them all.
+If a key is duplicated, a lookup returns its last value, whereas json_each and json_object_keys return every occurrence.
 Source: PostgreSQL 15, section 9.16, and src/backend/utils/adt/jsonfuncs.c.
 """
 
@@ -167,5 +167,5 @@ def _stripped(text: str, node: Node, in_arrays: bool) -> str:
 
 @implements("json_strip_nulls", "json_strip_nulls_18")
 def strip_nulls(text: str, in_arrays: bool = False) -> str:
-    """The value, without white space and without object fields that are null. `in_arrays`: such elements go too."""
+    """Remove white space and null object fields. With `in_arrays`, also remove null array elements."""
     return _stripped(text, scan(text, strict=True), in_arrays)

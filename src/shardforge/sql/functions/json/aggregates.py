@@ -1,7 +1,8 @@
 """json_agg, jsonb_agg, json_object_agg and jsonb_object_agg, with their variants.
 
-Those called strict leave out NULL values, and those called unique refuse a repeated key.
-A state keeps the context it began with, for the session's settings, and the parts so far.
+The `_strict` variants skip NULL values, and the `_unique` variants reject duplicate keys. The state holds the session's
+settings, taken from the context at initialization, and the parts accumulated so far.
+
 Source: PostgreSQL 16, section 9.21.
 """
 
@@ -34,7 +35,7 @@ class _State:
         self.keys: set[str] | None = None
 
     def add(self, part: Any) -> None:
-        if len(self.parts) == ROWS:  # even so few may be documents of some size
+        if len(self.parts) == ROWS:  # switch early, because each part may be a large document
             self.parts = LongList(self.parts)
         self.parts.append(part)
 
@@ -56,7 +57,7 @@ def _array(result: int, arg_types: tuple[int, ...], _result_type: int, *, strict
             return None
         if result == oids.JSON:
             return sliced.enclosed("[", state.parts, ", ", "]")
-        return Jsonb(list_of(iter(state.parts)))  # a window goes on adding to the state
+        return Jsonb(list_of(iter(state.parts)))  # copy, because a window keeps adding to the state
 
     return AggregateImplementation(_State, step, final, strict=False, needs_context=True)
 

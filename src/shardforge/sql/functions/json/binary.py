@@ -1,6 +1,6 @@
-"""Reading jsonb: -> ->> #> #>>, containment, existence, elements, keys, casts to scalars.
+"""Accessors for jsonb: -> ->> #> #>>, containment, existence, elements, keys and casts to scalars.
 
-Trees inside Jsonb values are shared between values and never changed. Source: PostgreSQL 15, section 9.16, and
+The trees inside Jsonb values are shared between values and never modified. Source: PostgreSQL 15, section 9.16, and
 src/backend/utils/adt/jsonb_op.c, jsonb_util.c (JsonbDeepContains).
 """
 
@@ -28,7 +28,7 @@ _INTEGER = re.compile(r"\s*[+-]?\d+", re.ASCII)
 
 
 def bad_parameter(message: str) -> QueryError:
-    """22023: the value has the wrong shape for the function."""
+    """Build the error (22023) for a value that has the wrong shape for a function."""
     return QueryError(message, "22023")
 
 
@@ -70,12 +70,12 @@ def _element(value: Jsonb, index: int) -> Any:
     if isinstance(tree, list) and -len(tree) <= index < len(tree):
         return tree[index]
     if is_scalar(tree) and index in (0, -1):
-        return tree  # A bare scalar is stored as an array of one, and PostgreSQL lets it show.
+        return tree  # PostgreSQL stores a bare scalar as a one-element array, so it can be subscripted.
     return _MISSING
 
 
 def array_index(text: str) -> int | None:
-    """The array index a path element means, or None."""
+    """Parse a path element as an array index. Returns None if it is not one."""
     text = shortened(text)
     match = _INTEGER.fullmatch(text)
     index = int(text) if match else None
@@ -83,7 +83,7 @@ def array_index(text: str) -> int | None:
 
 
 def step_into(tree: Any, key: str) -> Any:
-    """The value one path element down, or the missing marker."""
+    """Return the child for one path element, or `_MISSING`."""
     if isinstance(tree, dict):
         return tree.get(key, _MISSING)
     if isinstance(tree, list):
@@ -151,7 +151,7 @@ def _same_scalar(a: JsonTree, b: JsonTree) -> bool:
 
 
 def _contains(whole: JsonTree, part: JsonTree) -> bool:
-    """Containment below the root, where kinds must match."""
+    """Test containment below the root, where both values must be of the same kind."""
     yield_point()
     if isinstance(part, dict):
         return isinstance(whole, dict) and all(
@@ -205,7 +205,7 @@ def exists_all(value: Jsonb, keys: Array) -> bool:
     return all(_exists(value.value, key) for part in parts(keys.elements) for key in part if key is not None)
 
 
-# Taking apart ------------------------------------------------------------------------------------------
+# Decomposition -----------------------------------------------------------------------------------------
 
 
 @implements("jsonb_typeof")
@@ -298,9 +298,9 @@ def jsonb_numeric(value: Jsonb) -> Decimal:
 
 
 def _through_text(type_oid_name: str, type_text: str) -> Callable[[Jsonb], Any]:
-    """jsonb to a float, by way of the number's text."""
+    """Build a cast from jsonb to a float type that converts through the number's text."""
     sql_type = types.type_named(type_oid_name)
-    assert sql_type is not None, "a type of PostgreSQL's own"
+    assert sql_type is not None, "the type is built in"
 
     def call(value: Jsonb) -> Any:
         number = _number(value, type_text)
@@ -331,7 +331,7 @@ def _to_integer(bits: int, type_text: str) -> Callable[[Jsonb], int]:
 
 
 def _cast(name: str, convert: Callable[[Jsonb], Any]) -> None:
-    """Register a cast, and its variant of PostgreSQL 18, which makes NULL of JSON's null."""
+    """Register a cast and its PostgreSQL 18 variant, which converts JSON null to NULL."""
     implements(name)(convert)
     implements(f"{name}_18")(lambda value: None if value.value is None else convert(value))
 

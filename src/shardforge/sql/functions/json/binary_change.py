@@ -1,7 +1,7 @@
-"""Changing jsonb: || - #-, jsonb_set, jsonb_insert, jsonb_strip_nulls, jsonb_pretty, subscript assignment.
+"""Modification of jsonb: || - #-, jsonb_set, jsonb_insert, jsonb_strip_nulls, jsonb_pretty, subscripts.
 
-Every function builds a new tree along the changed path and shares the rest. Source: PostgreSQL 15, section 9.16,
-and setPath, setPathObject, setPathArray of src/backend/utils/adt/jsonfuncs.c.
+Every function copies the nodes along the modified path and shares the rest of the tree. Source: PostgreSQL 15, section
+9.16, and setPath, setPathObject, setPathArray of src/backend/utils/adt/jsonfuncs.c.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class _Change(enum.Enum):
     INSERT_BEFORE = 4
     INSERT_AFTER = 5
     ASSIGN = 6
-    """Subscript assignment: creates what is missing on the way."""
+    """Subscript assignment, which creates missing intermediate containers."""
 
     @property
     def creates(self) -> bool:
@@ -114,7 +114,7 @@ class _Change(enum.Enum):
 
     @property
     def inserts(self) -> bool:
-        """Whether an existing element stays."""
+        """Whether an existing element is preserved instead of replaced."""
         return self in (_Change.INSERT_BEFORE, _Change.INSERT_AFTER)
 
 
@@ -201,7 +201,7 @@ class _Setter:
         return _both(tree, item, chain(tree, repeat(None, index - len(tree)), (item,)))
 
     def missing(self, level: int) -> JsonTree:
-        """The containers that the rest of the path needs, around the new value."""
+        """Wrap the new value in the containers that the rest of the path requires."""
         if level == len(self.path):
             return self.new
         key = self.key(level)
@@ -230,13 +230,13 @@ def delete_path(value: Jsonb, path: Array) -> Jsonb:
 
 @implements("jsonb_set")
 def jsonb_set(value: Jsonb, path: Array, new: Jsonb, create: bool) -> Jsonb:
-    """The value with the item at a path replaced, or added when `create`."""
+    """Replace the item at a path, or add it if it is missing and `create` is set."""
     return _change(value, path, new.value, _Change.CREATE if create else _Change.REPLACE)
 
 
 @implements("jsonb_insert")
 def jsonb_insert(value: Jsonb, path: Array, new: Jsonb, after: bool) -> Jsonb:
-    """The value with an item put in at a path."""
+    """Insert an item at a path."""
     change = _Change.INSERT_AFTER if after else _Change.INSERT_BEFORE
     return _change(value, path, new.value, change)
 
@@ -252,7 +252,7 @@ def jsonb_set_lax(
     create: bool | None,
     treatment: str | None,
 ) -> Jsonb | None:
-    """jsonb_set, with a say about a NULL new value."""
+    """Like jsonb_set, but `treatment` specifies how a NULL new value is handled."""
     if value is None or path is None or create is None:
         return None
     if treatment is None:
@@ -278,9 +278,9 @@ def jsonb_set_lax(
 def assign_subscript(
     value: Jsonb | None, keys: Sequence[str | None], new: Jsonb | None, *, in_array: bool = False
 ) -> Jsonb:
-    """The value after value[key]... = new; what is missing on the way is created.
+    """Return the value after value[key]... = new, creating any missing intermediate containers.
 
-    `in_array`: the first key is an integer, so that NULL becomes an array.
+    `in_array` means that the first key is an integer, so a NULL value becomes an array instead of an object.
     """
     if any(key is None for key in keys):
         raise QueryError("jsonb subscript in assignment must not be null", "22004")
@@ -310,7 +310,7 @@ def _without_nulls(tree: JsonTree, in_arrays: bool) -> JsonTree:
 
 @implements("jsonb_strip_nulls", "jsonb_strip_nulls_18")
 def strip_nulls(value: Jsonb, in_arrays: bool = False) -> Jsonb:
-    """The value without object fields that are null. `in_arrays`: such elements go too."""
+    """Remove null object fields. With `in_arrays`, also remove null array elements."""
     return Jsonb(_without_nulls(value.value, in_arrays))
 
 
@@ -330,5 +330,5 @@ def _pretty(tree: JsonTree, indent: str) -> str:
 
 @implements("jsonb_pretty")
 def jsonb_pretty(value: Jsonb) -> str:
-    """The value on indented lines."""
+    """Format the value with line breaks and indentation."""
     return _pretty(value.value, "")

@@ -1,4 +1,6 @@
-"""The offsets of containers in PostgreSQL's binary jsonb, by which jsonpath's .keyvalue() tells objects apart.
+"""Computes the offsets that containers would have in PostgreSQL's binary jsonb format.
+
+jsonpath's .keyvalue() derives object ids from them.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonb_util.c (convertJsonbValue), numeric.c (make_result).
 """
@@ -13,14 +15,14 @@ from shardforge.sql.types.json.trees import JsonTree
 
 
 def place_of(target: JsonTree, root: JsonTree) -> int:
-    """The bytes before a container that is somewhere in `root`; 0 for the root itself."""
+    """Return the byte offset of a container within `root`, or 0 for the root itself."""
     found: list[int] = []
     _end(root, 0, target, found)
     return found[-1] if found else 0
 
 
 def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
-    """The end offset of a value that begins at `at`. Offsets of `target`, matched by identity, go to `found`."""
+    """Return the end offset of a value at offset `at`. Append offsets of `target` (by identity) to `found`."""
     if isinstance(tree, str):
         return at + _size(tree)
     if tree is None or isinstance(tree, bool):

@@ -1,8 +1,9 @@
-"""SQL values to json and jsonb: to_json, row_to_json, json_build_object and the rest.
+"""Converts SQL values to json and jsonb: to_json, row_to_json, json_build_object and similar functions.
 
-`json_writer(oid)` and `jsonb_builder(oid)` give, once per type, the function from a value to JSON text and to a
-jsonb tree; aggregates share them. Dates are ISO 8601 with a T, whatever DateStyle says; numbers stay bare unless
-they are NaN or infinite; a record becomes an object by its field names. Source: PostgreSQL 15, section 9.16.
+`json_writer(oid)` returns the function that converts a value to JSON text, and `jsonb_builder(oid)` the one that
+converts it to a jsonb tree. Both are cached per type and shared with the aggregates. Dates use ISO 8601 with a T,
+regardless of DateStyle. Numbers are unquoted unless they are NaN or infinite. A record becomes an object keyed by its
+field names. Source: PostgreSQL 15, section 9.16.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def _timestamptz_text(settings: TypeSettings, value: int) -> str:
 
 @lru_cache(maxsize=512)
 def plain_text(oid: int) -> Writer:
-    """The text a value has inside a JSON string."""
+    """Return the function that formats a value as the contents of a JSON string."""
     moment = _moment_text(oid)
     if moment is not None:
         return moment
@@ -86,7 +87,7 @@ def _general_writer(oid: int) -> Writer:
         return _number_writer(oid)
     if oid == oids.JSON:
         return lambda _settings, value: str(value)
-    if oid == oids.HSTORE:  # as its cast has it
+    if oid == oids.HSTORE:  # same result as hstore's cast to json
         return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
         return _write_record
@@ -112,7 +113,7 @@ def _number_writer(oid: int) -> Writer:
 
 
 def is_list(oid: int) -> bool:
-    """Whether JSON has the values of a type as arrays. The vectors of the catalog count too."""
+    """Whether values of a type become JSON arrays. This includes int2vector and oidvector."""
     return types.is_array(oid) or oid in (oids.INT2VECTOR, oids.OIDVECTOR)
 
 
@@ -126,7 +127,7 @@ def _write_array(write: Writer, settings: TypeSettings, value: Array, separator:
 
 
 def _folded(items: Sequence[Any], dims: Sequence[int], join: Callable[[Sequence[Any]], Any]) -> Sequence[Any]:
-    """The items of an array's first dimension, made of row-major ones by `join`."""
+    """Group row-major elements with `join`, and return the items of the array's first dimension."""
     for size in reversed(dims[1:]):
         items = frozen(map(join, sliced.slices(items, size)))
     return items
@@ -142,13 +143,13 @@ def _record_writer(names: tuple[str, ...], field_types: tuple[int, ...]) -> Reco
 
 
 def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
-    assert isinstance(value, Record), "rows that reach JSON know their fields"
+    assert isinstance(value, Record), "rows converted to JSON carry their field names"
     return _record_writer(value.names, value.types).text(settings, value, separator)
 
 
 @lru_cache(maxsize=512)
 def jsonb_builder(oid: int) -> Builder:
-    """The function that makes a jsonb tree of a non-null value of a type."""
+    """Return the function that converts a non-null value of a type to a jsonb tree."""
     if oid == oids.BOOL:
         return lambda _settings, value: bool(value)
     if oid in _INTEGERS:
@@ -189,7 +190,7 @@ def _array_builder(build: Builder) -> Builder:
 
 
 def _build_record(settings: TypeSettings, value: Any) -> JsonTree:
-    assert isinstance(value, Record), "rows that reach JSON know their fields"
+    assert isinstance(value, Record), "rows converted to JSON carry their field names"
     return {
         name: None if (item := value[place]) is None else build(settings, item)
         for name, place, build in _field_builders(value.names, value.types)
@@ -198,7 +199,7 @@ def _build_record(settings: TypeSettings, value: Any) -> JsonTree:
 
 @lru_cache(maxsize=256)
 def _field_builders(names: tuple[str, ...], field_types: tuple[int, ...]) -> list[tuple[str, int, Builder]]:
-    """The name, place and builder of each field of a record, in jsonb's order. Of equal names the last one stays."""
+    """Return each field's name, position and builder in jsonb key order. The last duplicate name wins."""
     places = sorted(range(len(names)), key=lambda place: json_key_order(names[place]))
     return [(names[place], place, jsonb_builder(field_types[place])) for place in places]
 
@@ -228,13 +229,13 @@ def row_to_json(ctx: EvalContext, value: Any) -> str:
 
 @implements("row_to_json_pretty", context=True)
 def row_to_json_pretty(ctx: EvalContext, value: Any, pretty: bool) -> str:
-    """A row as a json object, perhaps a field per line."""
+    """Convert a row to a json object, with one field per line if `pretty` is set."""
     return _record_text(ctx.settings, value, ",\n " if pretty else ",")
 
 
 @implements("array_to_json_pretty", context=True, typed=True)
 def array_to_json_pretty(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
-    """An array as json, perhaps an element of its first dimension per line."""
+    """Convert an array to json, optionally with one element of the first dimension per line."""
     write = json_writer(types.type_by_oid(arg_types[0]).element)
 
     def call(ctx: EvalContext, value: Array, pretty: bool) -> str:
@@ -402,23 +403,23 @@ def _json_of_pairs(pairs: Iterator[tuple[str, str | None]]) -> str:
 
 @implements("json_object")
 def json_object(array: Array) -> str:
-    """A json object of text in an array of alternating keys and values, or of pairs."""
+    """Build a json object from a text array of alternating keys and values, or of key/value pairs."""
     return _json_of_pairs(_pairs(array))
 
 
 @implements("json_object_two_arg")
 def json_object_two_arg(keys: Array, values: Array) -> str:
-    """A json object of text from keys and values."""
+    """Build a json object from text arrays of keys and values."""
     return _json_of_pairs(_two_arrays(keys, values))
 
 
 @implements("jsonb_object")
 def jsonb_object(array: Array) -> Jsonb:
-    """A jsonb object of text in an array of alternating keys and values, or of pairs."""
+    """Build a jsonb object from a text array of alternating keys and values, or of key/value pairs."""
     return Jsonb(ordered_object(list_of(_pairs(array))))
 
 
 @implements("jsonb_object_two_arg")
 def jsonb_object_two_arg(keys: Array, values: Array) -> Jsonb:
-    """A jsonb object of text from keys and values."""
+    """Build a jsonb object from text arrays of keys and values."""
     return Jsonb(ordered_object(list_of(_two_arrays(keys, values))))

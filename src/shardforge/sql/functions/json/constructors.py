@@ -23,7 +23,7 @@ type Constructor = Callable[[TypeSettings, Sequence[Any]], str | Jsonb]
 
 
 def member_maker(oid: int, result: int) -> Callable[[TypeSettings, Any], Any]:
-    """The function from a value or NULL to a part of a document: to text for json, and to a tree for jsonb."""
+    """Return the function that converts a value or NULL to a member: text for json, or a tree for jsonb."""
     if result == oids.JSON:
         return json_writer(oid)
     build = jsonb_builder(oid)
@@ -31,7 +31,7 @@ def member_maker(oid: int, result: int) -> Callable[[TypeSettings, Any], Any]:
 
 
 def add_unique_key(keys: set[str], key: str, result: int) -> None:
-    """Note a key of an object WITH UNIQUE KEYS. Raises: 22030."""
+    """Record a key of an object built WITH UNIQUE KEYS. Raises: 22030 if it is a duplicate."""
     if key in keys:
         shown = f": {quote(abridged(key))}" if result == oids.JSON else ""
         raise QueryError(f"duplicate JSON object key value{shown}", "22030")
@@ -39,7 +39,7 @@ def add_unique_key(keys: set[str], key: str, result: int) -> None:
 
 
 def null_key() -> QueryError:
-    """The error for NULL as a key of json."""
+    """Build the error for a NULL key in a json object."""
     return QueryError("null value not allowed for object key", "22004")
 
 
@@ -56,7 +56,7 @@ def array_constructor(types: Sequence[int], result: int, *, skips_nulls: bool) -
 
 
 def object_constructor(types: Sequence[int], result: int, *, skips_nulls: bool, unique: bool) -> Constructor:
-    """JSON_OBJECT for keys and values of these types, in turn."""
+    """JSON_OBJECT for alternating keys and values of these types."""
     makers = [member_maker(oid, result) for oid in each(types[1::2])]
 
     def members(settings: TypeSettings, values: Sequence[Any]) -> Iterator[tuple[str, Any]]:
@@ -85,7 +85,7 @@ def object_constructor(types: Sequence[int], result: int, *, skips_nulls: bool, 
 
 
 def kind_of_document(value: str | Jsonb, *, unique: bool) -> str | None:
-    """OBJECT, ARRAY or SCALAR. None for a text that is not JSON, or that repeats a key although `unique` is set."""
+    """Return OBJECT, ARRAY or SCALAR, or None for invalid JSON and, with `unique`, for duplicate keys."""
     if isinstance(value, Jsonb):
         return "OBJECT" if value.is_object() else "ARRAY" if type_name(value.value) == "array" else "SCALAR"
     try:

@@ -1,7 +1,8 @@
 """jsonb_path_query and the other jsonpath functions, and the operators @? and @@.
 
-With `silent`, and always in the operators, errors about the shape of the data give no result. The _tz variants
-compare dates with and without time zone; only they have a context. Source: PostgreSQL 15, table 9.51.
+Errors about the structure of the data are suppressed if `silent` is set, and always by the operators. The _tz variants
+can compare dates with and without a time zone, and are the only ones that receive a context. Source: PostgreSQL 15,
+table 9.51.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def _too_deep() -> QueryError:
 def _select(
     context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
 ) -> list[JsonTree]:
-    """The selected sequence, up to the first error if that was silenced."""
+    """Return the selected items. If an error is suppressed, return those found before it."""
     evaluator = _evaluator(context, value, path, variables)
 
     def selected() -> Iterator[JsonTree]:
@@ -80,7 +81,7 @@ def path_exists_operator(value: Jsonb, path: JsonPath) -> bool | None:
 def path_match(
     context: EvalContext | None, value: Jsonb, path: JsonPath, variables: Jsonb, silent: bool
 ) -> bool | None:
-    """The boolean the path's predicate gives."""
+    """Return the boolean result of the path's predicate."""
     found = _select(context, value, path, variables, silent)
     if len(found) == 1:
         only = found[0]

@@ -1,4 +1,6 @@
-"""Dates and times in jsonpath: the methods that find them in strings, their SQL values, and how they compare.
+"""Dates and times in jsonpath: parsing them from strings, converting them to SQL values, and comparison.
+
+A `Moment` is a jsonpath item of any of the five date and time types.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMethod, compareDatetime).
 """
@@ -62,17 +64,21 @@ KINDS: Final = {
 }
 _OIDS: Final = {kind: oid for oid, kind in KINDS.items()}
 METHOD_KINDS: Final = {kind.replace("tz", "_tz"): kind for kind in _OIDS}
-"""The methods that give one kind, whichever the string has."""
+"""The methods that convert to one fixed kind, regardless of which kind the string contains."""
 _SOURCES: Final = {
     **dict.fromkeys(("date", "timestamp", "timestamptz"), ("date", "timestamp", "timestamptz")),
     "time": (*_OF_DAY, "timestamp", "timestamptz"),
     "timetz": (*_OF_DAY, "timestamptz"),
 }
-"""The kinds from which each can be made."""
+"""For each target kind, the kinds that can be converted to it."""
 
 
 class Moment(str):
-    """A date or time, as a string in ISO 8601. `micros`: of the day or since 2000, in local time; `east`: its zone."""
+    """A jsonpath date or time item, whose string value is in ISO 8601 format.
+
+    `micros` is the local time in microseconds since 2000, or since midnight for a time of day. `east` is the zone
+    offset in seconds east of UTC.
+    """
 
     kind: str
     micros: int
@@ -84,7 +90,7 @@ class Moment(str):
         return _NAMES[self.kind]
 
     def sql_text(self, settings: TypeSettings) -> str:
-        """The text that a value of its SQL type has."""
+        """Format the item as its SQL type would."""
         write = output_function(_OIDS[self.kind], settings)
         if self.kind == "timetz":
             return write(TimeTz(self.micros, -self.east))
@@ -94,12 +100,12 @@ class Moment(str):
 
 
 def without_moment(item: JsonTree) -> JsonTree:
-    """An item as a document holds it, where a date or time is only a string."""
+    """Convert an item for storage in a document, where a date or time is a plain string."""
     return str(item) if isinstance(item, Moment) else item
 
 
 def moment_of(oid: int, value: Any) -> Moment:
-    """An SQL value of one of `KINDS` as an item."""
+    """Convert an SQL value whose type is in `KINDS` to an item."""
     if oid == oids.TIMETZ:
         micros, west = value
         return _moment(micros, -west, dated=False, timed=True)
@@ -109,7 +115,7 @@ def moment_of(oid: int, value: Any) -> Moment:
 
 
 def moment(text: str, method: str = "datetime") -> Moment:
-    """The date or time in a string. Raises: 22031."""
+    """Parse a date or time from a string. Raises: 22031."""
     for form in _FORMATS:
         found = form.fullmatch(text)
         made = None if found is None else _made(found.groupdict())
@@ -132,7 +138,7 @@ def _needs_zone(source: str, target: str) -> QueryError:
 
 
 def converted(text: str, method: str, precision: Sequence[Decimal], context: EvalContext | None) -> Moment:
-    """The result of one of `METHOD_KINDS`. Raises: 22031, and 0A000 if a needed zone is missing."""
+    """Evaluate a method in `METHOD_KINDS`. Raises: 22031, and 0A000 if a required zone is missing."""
     if precision and precision[0] >= 2**31:
         message = f"time precision of jsonpath item method .{method}() is out of range for type integer"
         raise QueryError(message, "22031")
@@ -157,7 +163,7 @@ def converted(text: str, method: str, precision: Sequence[Decimal], context: Eva
 
 
 def _made(parts: dict[str, str | None]) -> Moment | None:
-    """The moment with these parts; None when one is out of range."""
+    """Build an item from the matched fields. Returns None if a field is out of range."""
     year, month, day, hour, minute, second, zone, zone_minute = (
         int(parts.get(name) or 0)
         for name in ("year", "month", "day", "hour", "minute", "second", "zone", "zone_minute")
@@ -194,12 +200,12 @@ def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Momen
 
 
 def has_zone(template: str) -> bool:
-    """Whether the times that a template reads have a zone."""
+    """Whether a template has a time zone field."""
     return any(node.kind is NodeKind.FIELD and node.name in _OF_ZONES for node in each(parse_template(template)))
 
 
 def moment_by_template(text: str, template: str) -> Moment:
-    """The date or time in a string, of the type that the template's fields make. Raises: 22007, 22008."""
+    """Parse a string with a template, whose fields determine the result's type. Raises: 22007, 22008."""
     for node in each(parse_template(_QUOTED.sub("", template))):
         if node.kind is not NodeKind.FIELD and node.text not in "-./,':; ":
             raise QueryError(f'invalid datetime format separator: "{node.text}"', "22007")
@@ -219,7 +225,7 @@ def moment_by_template(text: str, template: str) -> Moment:
 
 
 def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | None:
-    """The sign of a comparison; None for a time of day and a date. Raises: 0A000 if a needed zone is missing."""
+    """Return -1, 0 or 1, or None for a time of day against a date. Raises: 0A000 if a zone is missing."""
     if (left.kind in _OF_DAY) != (right.kind in _OF_DAY):
         return None
     if left.kind.endswith("tz") != right.kind.endswith("tz"):
@@ -231,7 +237,7 @@ def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | 
 
 
 def _moved(given: Moment, context: EvalContext | None) -> tuple[int, int]:
-    """(UTC time, seconds west of UTC as far as times of day are ordered by it)"""
+    """Return the sort key: the UTC time and, as a tiebreaker for times of day, the seconds west of UTC."""
     east = given.east
     if context is not None and not given.kind.endswith("tz"):
         of_day = given.kind in _OF_DAY

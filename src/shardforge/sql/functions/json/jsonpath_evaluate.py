@@ -1,11 +1,11 @@
-"""Evaluation of jsonpath over jsonb trees.
+"""Evaluates jsonpath expressions over jsonb trees.
 
-Lax mode unwraps arrays where a step expects their elements, wraps single values where it expects an array, and
-forgives missing structure; strict mode does neither. Predicates are three-valued: None is unknown, and an error
-inside one makes it unknown. Source: PostgreSQL 15, section 9.16.2, and src/backend/utils/adt/jsonpath_exec.c.
+Lax mode unwraps arrays where a step expects their elements, wraps single values where a step expects an array, and
+ignores structural errors. Strict mode does none of these. Predicates are three-valued: None is unknown, and an error
+inside a predicate makes it unknown. Source: PostgreSQL 15, section 9.16.2, and src/backend/utils/adt/jsonpath_exec.c.
 
-A sequence is a list while each step selects at most one item. From the first step that may select more, it is an
-iterator, which evaluates no further than it is read.
+A sequence is represented as a list as long as each step selects at most one item. From the first step that can select
+more, it is a lazy iterator.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Evaluator:
     """Evaluates one path over a root document, with its variables and its mode."""
 
     def __init__(self, path: JsonPath, root: Jsonb, variables: Jsonb, context: EvalContext | None = None) -> None:
-        """`context`: where dates without a time zone get one."""
+        """Create an evaluator. `context` supplies the time zone for dates that have none."""
         self.context = context
         self.path = path
         self.root = root
@@ -96,18 +96,18 @@ class Evaluator:
         self.forgiving = path.lax
         self.current: JsonTree = None
         self.by_text = not path.has_keyvalue
-        """Whether the next `$` may skip through the stored text. The ids of .keyvalue() need the whole tree."""
+        """Whether the next `$` can seek in the stored text without a full parse. .keyvalue() needs the tree."""
         self.base = (root, 0)
-        """The document that the current items are in, and its number: the variables' is 1, those of pairs follow."""
+        """The base object for .keyvalue() ids, and its number: 0 for the root, 1 for variables, then pairs."""
         self.pairs = 2
         self.sizes: list[int] = []
 
     def run(self) -> Iterator[JsonTree]:
-        """The sequence the path selects, as far as it gets before an error."""
+        """Lazily yield the items that the path selects, until it ends or an error is raised."""
         return map(without_moment, self.stream(self.path.root))
 
     def any_item(self, node: PathNode) -> bool:
-        """Whether an expression selects anything; lax mode looks no further than the first item."""
+        """Whether an expression selects anything. Lax mode stops at the first item."""
         if not self.lax:
             return bool(self.items(node))
         if node.kind in ("plus", "minus"):
@@ -119,12 +119,12 @@ class Evaluator:
     # Items ------------------------------------------------------------------------------------
 
     def items(self, node: PathNode) -> list[JsonTree]:
-        """The whole sequence an expression denotes."""
+        """Evaluate an expression to a list of all its items."""
         found = self.stream(node)
         return found if isinstance(found, list) else list_of(found)
 
     def stream(self, node: PathNode) -> Iterable[JsonTree]:
-        """The sequence an expression denotes."""
+        """Evaluate an expression to a sequence, lazily where possible."""
         if node.kind != "path":
             return self.unary(node) if node.kind in ("plus", "minus") else [self.value(node)]
         steps, before = node.parts, self.base
@@ -146,14 +146,15 @@ class Evaluator:
         return found
 
     def back_to(self, base: tuple[Jsonb, int], found: Iterable[JsonTree]) -> Iterator[JsonTree]:
-        """The items, after which the base is put back."""
+        """Yield the items, and then restore the base object."""
         yield from found
         self.base = base
 
     def enter(self, steps: Sequence[PathNode]) -> tuple[int, JsonTree]:
-        """The next step and its item, for a path from `$`. Only the member that its first keys name is parsed.
+        """Start a path at `$`, parsing only the member that its leading keys select.
 
-        Later paths use the whole tree, because a filter would parse their member again for each item.
+        Returns the index of the next step and that member. Later paths use the full tree, because inside a filter they
+        would parse their member again for each item.
         """
         at, document = 1, self.root
         if self.by_text:
@@ -167,7 +168,7 @@ class Evaluator:
         return at, document.value
 
     def value(self, node: PathNode) -> JsonTree:
-        """The single item of an expression that is neither a path nor a sign."""
+        """Evaluate an expression that is neither a path nor a unary sign, and so yields a single item."""
         kind = node.kind
         if kind == "$":
             return self.root.value
@@ -192,7 +193,7 @@ class Evaluator:
         return variables[name]
 
     def unwrapped(self, node: PathNode) -> list[JsonTree]:
-        """The sequence, arrays replaced by their elements in lax mode."""
+        """Evaluate an expression. In lax mode, replace arrays in the result by their elements."""
         found = self.items(node)
         if not self.lax or (len(found) == 1 and not isinstance(found[0], list)):
             return found
@@ -220,7 +221,7 @@ class Evaluator:
     # Steps ------------------------------------------------------------------------------------
 
     def follow(self, steps: Sequence[PathNode], start: int, item: JsonTree, unwrap: bool) -> Iterable[JsonTree]:
-        """The items that the steps from `start` on select, starting from one item."""
+        """Apply the steps from index `start` to one item, and return the selected items."""
         for at in range(start, len(steps)):
             yield_point()
             step = steps[at]
@@ -249,7 +250,7 @@ class Evaluator:
             yield from self.follow(steps, start, item, unwrap)
 
     def expects_elements(self, step: PathNode) -> bool:
-        """Whether lax mode gives this step an array's elements in its place."""
+        """Whether lax mode applies this step to an array's elements instead of to the array."""
         if step.kind == "method":
             assert isinstance(step.value, tuple), "a name and its arguments"
             return step.value[0] not in ("type", "size")
@@ -319,10 +320,10 @@ class Evaluator:
         try:
             return self.truth(predicate)
         finally:
-            self.current, self.base = before  # a path that was left at its first item has not put the base back
+            self.current, self.base = before  # a path abandoned after its first item has not restored the base
 
     def descend(self, steps: Sequence[PathNode], at: int, item: JsonTree) -> Iterator[JsonTree]:
-        """The .** step: the item and everything inside it, between two levels."""
+        """Evaluate the .** step, which selects the item and its descendants between two nesting levels."""
         levels: Any = steps[at].value
         low, high = levels
         for level, found in self.within(item, 0, high):
@@ -481,7 +482,7 @@ class Evaluator:
         left: list[JsonTree],
         right: list[JsonTree],
     ) -> Truth:
-        """Whether any pair passes; in strict mode one that cannot be tested makes all unknown."""
+        """Whether any pair passes the test. In strict mode, one unknown pair makes the result unknown."""
         found = unknown = False
         for a in each(left):
             for b in right:

@@ -39,7 +39,7 @@ def _text(method: str, item: JsonTree, kinds: str = "string or numeric") -> str:
 
 
 def _read(text: str, oid: int, typmod: int = -1) -> Any:
-    """The value of a text; None if the type has no such value."""
+    """Parse text as a value of a type. Returns None if it is invalid for that type."""
     try:
         return apply_typmod(oid, typmod, input_function(oid, STORED_TEXT)(text), False)
     except QueryError as error:

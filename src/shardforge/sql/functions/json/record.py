@@ -1,8 +1,10 @@
-"""JSON as rows: json_to_record and json_populate_record, their set forms, and the same for jsonb.
+"""Converts JSON to rows: json_to_record, json_populate_record, their set forms and the jsonb equivalents.
 
-The columns of json_to_record are known to the binder alone; without them a call is refused. `record_reader(function,
-columns)` gives the callable. json_populate_record takes them from the type of its first argument. Each value goes
-through its column's input function, arrays element by element and records field by field.
+The columns of json_to_record come from a column definition list, which only the binder sees. It gets the callable from
+`record_reader(function, columns)`, and a call without such a list is rejected. json_populate_record takes its columns
+from the type of its first argument. Each value is converted by its column's input function: arrays element by element,
+and records field by field.
+
 Source: PostgreSQL 15, section 9.16, and populate_record of jsonfuncs.c.
 """
 
@@ -43,7 +45,7 @@ class Column(NamedTuple):
 
 
 class _TreeItem:
-    """A jsonb value. Its texts and parts are made when a column asks for them."""
+    """A jsonb value whose text forms and children are computed on demand."""
 
     __slots__ = ("_tree", "kind")
 
@@ -118,7 +120,7 @@ class _Reader:
         self.element = _Reader(Column(column.name, found.element, column.typmod), settings) if self.is_array else None
 
     def read(self, item: _Item | None, base: Any = None) -> Any:
-        """The value of an item. A row keeps the fields of `base` that the item lacks."""
+        """Convert an item to the column's type. For a row, fields missing from the item are taken from `base`."""
         if item is None or item.kind == "null":
             return None
         if item.kind != "string":
@@ -163,7 +165,7 @@ class _Reader:
 
 
 def structured_value(tree: JsonTree, oid: int, typmod: int, settings: TypeSettings) -> Array | Record:
-    """A JSON array as a value of an array type, or an object as one of a composite type. Raises: 22P02, 22023."""
+    """Convert a JSON array to an array type, or an object to a composite type. Raises: 22P02, 22023."""
     reader, item = _Reader(Column("", oid, typmod), settings), _TreeItem(tree)
     return reader.array(item) if reader.fields is None else _record(item, reader.fields)
 
@@ -174,7 +176,7 @@ def _readers(settings: TypeSettings, oid: int) -> list[_Reader]:
 
 
 def _record(item: _Item, readers: Sequence[_Reader], base: Record | None = None) -> Record:
-    """An object as a record; fields that it does not have are those of `base`. Raises: 22023."""
+    """Convert an object to a record, taking missing fields from `base`. Raises: 22023."""
     if item.kind != "object":
         what = "an array" if item.kind == "array" else "a scalar"
         raise bad_parameter(f"cannot call populate_composite on {what}")
@@ -212,7 +214,7 @@ def _records(
 def record_reader(
     function: str, columns: Sequence[Column]
 ) -> Callable[[EvalContext, str | Jsonb | None], Iterator[tuple[Any, ...]]]:
-    """The rows of json[b]_to_record (always one) or json[b]_to_recordset; 0A000 for other functions."""
+    """Return the row reader for a JSON function with a column definition list. Raises: 0A000 for others."""
     if function in POPULATING:
         return _populated_with(function, columns)
     if function not in _FUNCTIONS:
@@ -249,7 +251,7 @@ def _without_columns(function: str) -> Callable[[Any], Any]:
 
 
 def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | None) -> list[_Reader]:
-    """The readers of the first argument's fields. Its type defines them or, for a record, its value does."""
+    """Return readers for the first argument's fields, as defined by its type or, for `record`, by its value."""
     if result != oids.RECORD:
         return _readers(ctx.settings, result)
     if base is None:
@@ -258,9 +260,9 @@ def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | Non
 
 
 def populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
-    """The factory of json_populate_record or a similar function, for the types of a call.
+    """Return the typed factory for json_populate_record or a similar function.
 
-    Where the row is of a domain, the binder adds that as the last argument.
+    If the row's type is a domain, the binder passes the domain as an additional last argument.
     """
 
     def factory(arg_types: tuple[int, ...], result: int) -> Callable[..., Any]:
@@ -287,7 +289,7 @@ def populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., 
 
 
 def _populated_with(function: str, columns: Sequence[Column]) -> Callable[..., Iterator[tuple[Any, ...]]]:
-    """A populating function with a column definition list, which a given record must match."""
+    """Build a populate function for a column definition list, which a non-null base record must match."""
     populate = populating(function)((), oids.RECORD)
     names, wanted = tuple(column.name for column in columns), tuple(column.oid for column in columns)
 
@@ -303,7 +305,7 @@ def _populated_with(function: str, columns: Sequence[Column]) -> Callable[..., I
 
 
 def check_columns(record: Record, wanted: tuple[int, ...]) -> None:
-    """Raises: 42804 for a record that does not have the columns that a query has declared."""
+    """Check that a record has the column types that the query declared. Raises: 42804."""
     if record.types == wanted:
         return
     detail = f"Returned row contains {len(record)} attributes, but query expects {len(wanted)}."
@@ -317,7 +319,7 @@ def check_columns(record: Record, wanted: tuple[int, ...]) -> None:
 
 
 def other_row(detail: str) -> QueryError:
-    """The error for a row that has other columns than a query has declared."""
+    """Build the error for a row whose columns differ from those that the query declared."""
     return QueryError("function return row and query-specified return row do not match", "42804", detail=detail)
 
 

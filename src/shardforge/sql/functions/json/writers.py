@@ -1,6 +1,6 @@
-"""The loops that write records and lists of values as JSON text, with the commonest types in line. PURE.
+"""Inner loops that write records and value lists as JSON text, with the most common types inlined. PURE.
 
-This module is written for mypyc. `build` has the functions of SQL, and the writers of all other types.
+This module is written to be compiled by mypyc. `build` has the SQL functions and the writers for all other types.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class ValueWriter:
     """Writes the values of one type."""
 
     def __init__(self, oid: int, general: Writer) -> None:
-        """`general` writes any value of the type but NULL."""
+        """`general` is the fallback, which can write any non-NULL value of the type."""
         self.kind = _KINDS.get(oid, _OTHER)
         self._general = general
 
@@ -72,7 +72,7 @@ class ValueWriter:
 
 @final
 class RecordWriter:
-    """Writes the records that have these fields."""
+    """Writes records with a fixed list of fields."""
 
     def __init__(self, names: Sequence[str], writers: list[ValueWriter]) -> None:
         self._names = [json_string(name) + ":" for name in names]
@@ -86,7 +86,7 @@ class RecordWriter:
 
 
 def members_text(writers: list[ValueWriter], settings: TypeSettings, values: Sequence[Any]) -> str | None:
-    """The object of json_build_object for a few alternating keys and values; None unless all keys are texts."""
+    """Fast path of json_build_object for a few arguments. Returns None unless all keys are text."""
     members: list[str] = []
     for at in range(0, len(values), 2):
         key = values[at]

@@ -1,7 +1,8 @@
-"""float4 and float8 arithmetic and mathematics, with PostgreSQL's overflow, underflow and domain errors.
+"""float4 and float8 arithmetic and math, with PostgreSQL's overflow, underflow and domain errors.
 
-float4 results are rounded to single precision and checked there. The functions of the C library are Python's,
-which call the same ones; the degree variants are exact at the angles where PostgreSQL makes them exact.
+float4 results are rounded to single precision and then range-checked. Python's math functions call the same C library
+functions as PostgreSQL. The variants that take degrees are exact at the same angles as in PostgreSQL.
+
 Source: PostgreSQL 15, src/backend/utils/adt/float.c, src/include/utils/float.h.
 """
 
@@ -20,7 +21,7 @@ from shardforge.sql.types.floats import single
 
 
 def out_of_domain() -> QueryError:
-    """22003: the function has no value there."""
+    """Build the error (22003) for an argument outside a function's domain."""
     return QueryError("input is out of range", "22003")
 
 
@@ -59,7 +60,7 @@ implements("float4up", "float8up", "ftod")(operator.pos)
 
 @implements("i2tof", "i4tof", "i8tof")
 def integer_to_single(value: int) -> float:
-    """Rounded once: through a double a bigint could be rounded twice."""
+    """Convert an integer to real with a single rounding. Converting a bigint through double could round twice."""
     result = single(float(value))
     if float(value) != value and abs(value) < 2**63:
         below, above = (
@@ -77,7 +78,7 @@ _BIG = 2.0**52
 
 @implements("dround")
 def dround(value: float) -> float:
-    """Ties to even, as rint."""
+    """Round to the nearest integer, with ties to even, like rint."""
     return math.copysign(float(round(value)), value) if abs(value) < _BIG else value
 
 
@@ -89,19 +90,19 @@ def dceil(value: float) -> float:
 
 @implements("dfloor")
 def dfloor(value: float) -> float:
-    """Down to an integer."""
+    """Round down to an integer."""
     return float(math.floor(value)) if abs(value) < _BIG and value != 0 else value
 
 
 @implements("dtrunc")
 def dtrunc(value: float) -> float:
-    """Toward zero to an integer."""
+    """Round toward zero to an integer."""
     return math.copysign(float(math.trunc(value)), value) if abs(value) < _BIG else value
 
 
 @implements("dsign")
 def dsign(value: float) -> float:
-    """-1, 0 or 1; NaN has none, and PostgreSQL says 0."""
+    """Return -1, 0 or 1. NaN returns 0, as in PostgreSQL."""
     return 1.0 if value > 0 else -1.0 if value < 0 else 0.0
 
 
@@ -173,7 +174,7 @@ implements("dlog10")(_logarithm(math.log10))
 
 
 def _on_finite(function: Callable[[float], float]) -> Callable[[float], float]:
-    """NaN passes through; infinity has no value."""
+    """Wrap a function so that NaN is returned unchanged and infinity raises a domain error."""
 
     def compute(value: float) -> float:
         if math.isnan(value):
@@ -227,7 +228,7 @@ implements("dasinh")(math.asinh)
 
 @implements("dacosh")
 def dacosh(value: float) -> float:
-    """Inverse hyperbolic cosine, from 1 up."""
+    """Inverse hyperbolic cosine, defined for values of at least 1."""
     if value < 1:
         raise out_of_domain()
     return math.acosh(value)
@@ -290,7 +291,7 @@ _COT_45 = _cosd_first_quadrant(45.0) / _sind_first_quadrant(45.0)
 
 
 def _folded(value: float) -> tuple[float, int, int]:
-    """An angle in the first quadrant with the signs of its sine and its cosine."""
+    """Reduce an angle to the first quadrant, and return it with the signs of its sine and cosine."""
     angle = math.fmod(value, 360.0)
     sine = cosine = 1
     if angle < 0:
@@ -410,7 +411,7 @@ implements("derfc")(math.erfc)
 
 @cache
 def _of_c_library(name: str) -> Callable[[float], float]:
-    """Python has gamma functions of its own, whose last digits differ from PostgreSQL's."""
+    """Load a function from the C library. Python's own gamma functions differ in the last digits."""
     return ctypes.PYFUNCTYPE(ctypes.c_double, ctypes.c_double)((name, ctypes.CDLL(getattr(math, "__file__", None))))
 
 

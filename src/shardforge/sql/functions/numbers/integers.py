@@ -20,16 +20,16 @@ INT8_MIN, INT8_MAX = -(2**63), 2**63 - 1
 
 
 def out_of_range(type_name: str) -> QueryError:
-    """22003, as arithmetic words it."""
+    """Build the overflow error (22003) for arithmetic."""
     return QueryError(f"{type_name} out of range", "22003")
 
 
 def division_by_zero() -> QueryError:
-    """22012."""
+    """Build the division-by-zero error (22012)."""
     return QueryError("division by zero", "22012")
 
 
-# ---------------------------------------------------------------- the hot ones, written out
+# ---------------------------------------------------------------- hot paths, written out by hand
 
 
 @implements("int4pl", "int24pl", "int42pl")
@@ -86,11 +86,11 @@ def int8mul(a: int, b: int) -> int:
     raise out_of_range("bigint")
 
 
-# ---------------------------------------------------------------- the others, made for each width
+# ---------------------------------------------------------------- other operators, generated for each width
 
 
 def _register_width(prefix: str, low: int, high: int, name: str) -> None:
-    """Arithmetic of one integer type; the names are pg_proc's."""
+    """Register the arithmetic of one integer type under its pg_proc names."""
     bits = high.bit_length() + 1
     wrap = 1 << bits
 
@@ -262,7 +262,7 @@ implements("to_oct64")(lambda value: f"{value % 2**64:o}")
 
 
 def _register_bytea_casts(size: int, type_name: str) -> None:
-    """The bytes are the two's complement, with the most significant first. Missing ones are zeros."""
+    """Register casts to and from big-endian two's complement bytes. Missing leading bytes are zero."""
 
     def from_bytes(data: bytes) -> int:
         if len(data) > size:

@@ -30,7 +30,7 @@ implements("int2_mul_cash", "int4_mul_cash", "int8_mul_cash")(lambda by, cents: 
 
 @implements("cash_mul_flt4", "cash_mul_flt8")
 def times(cents: int, by: float) -> int:
-    """Rounded to the nearest cent."""
+    """Multiply an amount by a float, rounding to the nearest cent."""
     product = cents * by
     if not CENTS.start <= product < CENTS.stop:
         raise QueryError("money out of range", "22003")
@@ -42,7 +42,7 @@ implements("flt4_mul_cash", "flt8_mul_cash")(lambda by, cents: times(cents, by))
 
 @implements("cash_div_flt4", "cash_div_flt8")
 def divided(cents: int, by: float) -> int:
-    """Rounded to the nearest cent."""
+    """Divide an amount by a float, rounding to the nearest cent."""
     if by == 0:
         raise division_by_zero()
     return times(1, cents / by)
@@ -75,7 +75,7 @@ def from_integer(dollars: int) -> int:
 
 @implements("numeric_cash")
 def from_numeric(amount: Decimal) -> int:
-    """Dollars, rounded to the cent."""
+    """Convert a numeric dollar amount to money, rounding to the nearest cent."""
     if not amount.is_finite():
         word = "NaN" if amount.is_nan() else "infinity"
         raise QueryError(f"cannot convert {word} to bigint", "0A000")
@@ -96,7 +96,7 @@ _GROUPS = ("quadrillion", "trillion", "billion", "million", "thousand")
 
 
 def _spelt(number: int) -> str:
-    """A number below a thousand."""
+    """Spell out a number below 1000."""
     hundreds, rest = divmod(number, 100)
     tens, ones = divmod(rest, 10)
     if rest < 20:

@@ -1,8 +1,9 @@
 """to_char for numbers: format pictures of 9, 0, separators, signs, Roman numerals and exponents.
 
-A port of PostgreSQL's formatter, character by character, since its answers in odd cases (FM with trailing zeros,
-signs beside blanks, overflow as #) follow from its steps rather than from a rule. The locale is C: a comma groups,
-a point is the decimal sign, the currency symbol is a blank.
+This is a step-by-step port of PostgreSQL's formatter, because its output in edge cases (FM with trailing zeros, signs
+next to blanks, overflow shown as #) follows from its implementation rather than from a rule. The locale is C: the group
+separator is a comma, the decimal separator is a point, and the currency symbol is a blank.
+
 Source: PostgreSQL 15, src/backend/utils/adt/formatting.c (NUMDesc_prepare, NUM_numpart_to_char, NUM_processor).
 """
 
@@ -68,7 +69,7 @@ def _syntax(message: str) -> QueryError:
 
 @dataclass(slots=True)
 class Picture:
-    """A parsed format: its nodes, and what they say about the number as a whole (NUMDesc)."""
+    """A parsed format: its nodes, and the properties that apply to the whole number (NUMDesc)."""
 
     nodes: list[Node] = field(default_factory=Pile)
     pre: int = 0
@@ -92,7 +93,7 @@ class Picture:
     blank: bool = False
 
     def take(self, keyword: str) -> None:
-        """Account for one keyword; 42601 for combinations that make no sense."""
+        """Apply one keyword to the picture. Raises: 42601 for an invalid combination."""
         if self.exponent and keyword != "EEEE":
             raise _syntax('"EEEE" must be the last pattern used')
         match keyword:
@@ -171,7 +172,7 @@ class Picture:
 
 @lru_cache(maxsize=256)
 def parse_picture(text: str) -> Picture:
-    """The picture of a format text."""
+    """Parse a format string into a `Picture`."""
     picture = Picture()
     at = 0
     while at < len(text):
@@ -198,7 +199,7 @@ def parse_picture(text: str) -> Picture:
 
 
 class _Writer:
-    """Writes one number through a picture (NUMProc). `number` has no sign; `spaces` are blanks before it."""
+    """Formats one number with a picture (NUMProc). `number` is unsigned, and `spaces` counts leading blanks."""
 
     def __init__(self, picture: Picture, number: str, spaces: int, sign: str) -> None:
         self.picture = picture
@@ -243,14 +244,14 @@ class _Writer:
         return last
 
     def _predecimal_zero(self) -> bool:
-        """Whether the next digit is the lone zero before a point, which a 9 does not write."""
+        """Whether the next digit is the single zero before the decimal point, which a 9 pattern omits."""
         return not self.picture.zero and self.position == 0 and self.number[:1] == "0" and self.picture.post != 0
 
     def _last_is_point(self) -> bool:
         return self.last is not None and self.number[self.last] == "."
 
     def write(self) -> str:
-        """The whole text."""
+        """Return the formatted text."""
         text = ""
         for some in parts(self.picture.nodes):
             for node, is_keyword in some:
@@ -340,7 +341,7 @@ class _Writer:
             self.out.append("-" if self.sign == "-" else "+")
 
     def _from_number(self, keyword: str) -> None:
-        """The next character of the number, or what stands for it."""
+        """Write the next character of the number, or its padding."""
         char = self.number[self.position : self.position + 1]
         if char == ".":
             if not self._last_is_point() or self.picture.fill:
@@ -381,7 +382,7 @@ def roman(value: int) -> str:
 
 
 def _written(picture: Picture, digits: str) -> str:
-    """`digits` (a plain decimal number) through the picture, # when it does not fit."""
+    """Format `digits`, a plain decimal number, with the picture. A number that does not fit is shown as #."""
     sign = "-" if digits[0] == "-" else "+"
     number = digits.removeprefix("-")
     length = len(number.partition(".")[0])
@@ -392,7 +393,7 @@ def _written(picture: Picture, digits: str) -> str:
 
 
 def _blanked(picture: Picture) -> str:
-    """The text that EEEE writes for a value without an exponent."""
+    """Return the text that EEEE produces for NaN and infinity."""
     return " " + "#" * picture.pre + "." + "#" * (picture.post + 4)
 
 

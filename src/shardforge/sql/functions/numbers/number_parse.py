@@ -1,6 +1,8 @@
-"""to_number: read a number through a format picture, as leniently as PostgreSQL does.
+"""to_number, which parses a number according to a format picture, as leniently as PostgreSQL does.
 
-A port of its reader, step by step, for the same reason as in `number_format`: what it accepts follows from its steps.
+Like `number_format`, this is a step-by-step port, because the input that PostgreSQL accepts follows from its
+implementation rather than from a rule.
+
 Source: PostgreSQL 15, src/backend/utils/adt/formatting.c (NUM_numpart_from_char, numeric_to_number).
 """
 
@@ -28,15 +30,15 @@ _DIGITS = "0123456789"
 _BLANKS = re.compile(r"\s*+", re.ASCII)
 _NUMERAL = re.compile("[IVXLCDMivxlcdm]{1,15}")
 _ROMAN_SINCE = 18
-"""The version of PostgreSQL from which RN is read."""
+"""The first PostgreSQL version that parses RN."""
 
 
 class _Reader:
-    """Reads a number through a picture, keeping its position in the text and the digits so far."""
+    """Parses a number according to a picture, tracking its position in the text and the digits read so far."""
 
     def __init__(self, picture: Picture, text: str) -> None:
         self.picture = picture
-        # One step of a digit is a byte, one of a literal a character.
+        # Work on bytes, because a digit pattern consumes one byte whereas a literal consumes one character.
         self.text = sliced.changed(text, lambda piece: piece.encode().decode("latin-1"))
         self.at = 0
         self.sign = " "
@@ -58,14 +60,14 @@ class _Reader:
         return self.sign + number.removesuffix(".")
 
     def _keyword(self, keyword: str) -> bool:
-        """Act on a keyword; whether the current character is used up."""
+        """Process a keyword, and return whether the current character was consumed."""
         char = self.text[self.at]
         match keyword:
             case "9" | "0" | "." | "D":
                 self._digit(keyword)
                 return True
             case "," | "G":
-                # Nothing counts as inside the number here, so FM ignores separators.
+                # No position counts as inside the number here, so FM ignores separators.
                 return not self.picture.fill and char == ","
             case "L":
                 self._skip(1)
@@ -84,7 +86,7 @@ class _Reader:
             count -= 1
 
     def _width(self) -> int:
-        """Bytes of the UTF-8 character here."""
+        """The length in bytes of the UTF-8 character at the current position."""
         lead = ord(self.text[self.at])
         return 1 if lead < 0xC0 else 2 if lead < 0xE0 else 3 if lead < 0xF0 else 4
 
@@ -136,7 +138,7 @@ class _Reader:
 
 
 def _from_roman(text: str) -> Decimal:
-    """The Roman numeral at the beginning of a text. Only its usual spelling is valid."""
+    """Parse the Roman numeral at the start of a text. Only the standard spelling is valid."""
     if not text:
         raise invalid_input("numeric", " ")
     found = _NUMERAL.match(text, sliced.run_end(_BLANKS, text, 0))

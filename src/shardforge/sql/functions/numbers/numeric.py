@@ -1,7 +1,8 @@
-"""numeric arithmetic, exact and with PostgreSQL's result scales.
+"""Exact numeric arithmetic, with the same result scales as PostgreSQL.
 
-A sum has the larger scale, a product the sum of scales, a quotient at least 16 significant digits; ties round away
-from zero. Functions with irrational results are in `numeric_math`.
+A sum has the larger scale of its operands, a product has the sum of their scales, and a quotient has at least 16
+significant digits. Ties round away from zero. Functions with irrational results are in `numeric_math`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (select_div_scale and the numeric_* functions).
 """
 
@@ -74,7 +75,7 @@ def _leading(value: Decimal) -> tuple[int, int]:
 
 
 def select_div_scale(a: Decimal, b: Decimal) -> int:
-    """The scale of a quotient: at least 16 significant digits, and neither operand's scale lost."""
+    """Choose a quotient's scale: at least 16 significant digits, and at least each operand's scale."""
     weight_a, first_a = _leading(a)
     weight_b, first_b = _leading(b)
     quotient_weight = weight_a - weight_b - (first_a <= first_b)
@@ -85,7 +86,7 @@ def select_div_scale(a: Decimal, b: Decimal) -> int:
 def divide_to_scale(a: Decimal, b: Decimal, scale: int) -> Decimal:
     """a / b rounded once to `scale` digits, ties away from zero. b is not zero."""
     digits = a.adjusted() - b.adjusted() + scale + 3
-    # Truncation keeps the digit that decides the rounding, so that it happens once.
+    # Truncating preserves the digit that decides the rounding, which avoids rounding twice.
     if digits < DIVIDED_AT_ONCE and a.adjusted() < DIVIDED_AT_ONCE:
         truncated = precision(max(digits, 3), ROUND_DOWN).divide(a, b)
     else:
@@ -192,7 +193,7 @@ def numeric_round(a: Decimal, scale: int) -> Decimal:
 
 @implements("numeric_trunc")
 def numeric_trunc(a: Decimal, scale: int) -> Decimal:
-    """Cut to `scale` digits, which may be negative."""
+    """Truncate to `scale` digits, which may be negative."""
     if not a.is_finite():
         return a
     return _to_scale(a, scale, "ROUND_DOWN")
@@ -216,7 +217,7 @@ def numeric_ceil(a: Decimal) -> Decimal:
 
 @implements("numeric_floor")
 def numeric_floor(a: Decimal) -> Decimal:
-    """Down to an integer."""
+    """Round down to an integer."""
     return _to_scale(a, 0, "ROUND_FLOOR") if a.is_finite() else a
 
 
@@ -228,7 +229,7 @@ def numeric_scale(a: Decimal) -> int | None:
 
 @implements("numeric_min_scale")
 def numeric_min_scale(a: Decimal) -> int | None:
-    """The least scale that loses nothing."""
+    """The smallest scale that represents the value exactly."""
     if not a.is_finite():
         return None
     exponent: Any = a.normalize(EXACT).as_tuple().exponent
@@ -242,12 +243,12 @@ def numeric_trim_scale(a: Decimal) -> Decimal:
     return a if least is None else rescaled(a, least)
 
 
-# ---------------------------------------------------------------- integers in disguise
+# ---------------------------------------------------------------- gcd, lcm, factorial and buckets
 
 
 @implements("numeric_gcd")
 def numeric_gcd(a: Decimal, b: Decimal) -> Decimal:
-    """The greatest number that divides both a whole number of times."""
+    """The greatest common divisor."""
     if not (a.is_finite() and b.is_finite()):
         return NAN
     scale = max(scale_of(a), scale_of(b))
@@ -257,7 +258,7 @@ def numeric_gcd(a: Decimal, b: Decimal) -> Decimal:
 
 @implements("numeric_lcm")
 def numeric_lcm(a: Decimal, b: Decimal) -> Decimal:
-    """The least positive number that both divide."""
+    """The least common multiple."""
     if not (a.is_finite() and b.is_finite()):
         return NAN
     common = numeric_gcd(a, b)
@@ -277,7 +278,7 @@ def numeric_fac(n: int) -> Decimal:
 
 
 def _product(low: int, high: int) -> Decimal:
-    """The product of the integers from `low` to `high`. It splits by halves: like-sized factors multiply fastest."""
+    """Multiply the integers from `low` to `high` by halves, since factors of similar size multiply fastest."""
     if high - low < 100:
         return Decimal(math.prod(range(low, high + 1)))
     yield_point()
@@ -318,13 +319,13 @@ def numeric_typmod(value: Decimal, typmod: int) -> Any:
 
 @implements("float8_numeric")
 def float8_numeric(value: float) -> Decimal:
-    """15 significant digits, as PostgreSQL takes them."""
+    """Convert a float8 using 15 significant digits, as PostgreSQL does."""
     return _from_float(value, 15)
 
 
 @implements("float4_numeric")
 def float4_numeric(value: float) -> Decimal:
-    """6 significant digits, as PostgreSQL takes them."""
+    """Convert a float4 using 6 significant digits, as PostgreSQL does."""
     return _from_float(value, 6)
 
 

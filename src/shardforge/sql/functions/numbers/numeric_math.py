@@ -1,7 +1,7 @@
-"""numeric functions with irrational results: sqrt, exp, ln, log, power, and the quotients of variances.
+"""numeric functions with irrational results: sqrt, exp, ln, log, power, and the final step of variances.
 
-The number of digits shown is PostgreSQL's, from the same estimates of the result's weight; the digits are the
-correctly rounded ones. Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (sqrt_var, exp_var, ln_var, log_var,
+The result scale matches PostgreSQL's, because it comes from the same estimates of the result's weight. The digits are
+correctly rounded. Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (sqrt_var, exp_var, ln_var, log_var,
 power_var, power_var_int and their callers).
 """
 
@@ -39,7 +39,7 @@ _GUARD_DIGITS = 20
 
 
 def _context(digits: int) -> Context:
-    """Working precision: the digits wanted and enough more that rounding twice is rounding once."""
+    """Return a context with `digits` of precision, plus enough guard digits to make double rounding harmless."""
     return steps.precision(max(digits, 1) + _GUARD_DIGITS)
 
 
@@ -48,7 +48,7 @@ def _scale(wanted: int, *operands: Decimal) -> int:
 
 
 def ln_weight(value: Decimal) -> int:
-    """estimate_ln_dweight: about how many digits ln(value) has before the point."""
+    """Estimate how many digits ln(value) has before the decimal point (estimate_ln_dweight)."""
     if value <= 0:
         return 0
     if Decimal("0.9") <= value <= Decimal("1.1"):
@@ -111,7 +111,7 @@ def numeric_exp(value: Decimal) -> Decimal:
 
 def _exponential(value: Decimal, scale: int) -> Decimal:
     magnitude = float(value) * _LOG10_E
-    if magnitude >= WEIGHT_MAX:  # PostgreSQL stops at e^6000; programs may rely on more here
+    if magnitude >= WEIGHT_MAX:  # PostgreSQL stops at e^6000, but programs may rely on the larger range here
         raise overflow()
     if magnitude < -scale - 1:
         return rescaled(ZERO, scale)
@@ -241,7 +241,7 @@ def _real_power(base: Decimal, exponent: Decimal) -> Decimal:
 
 
 def variance(count: int, total: Decimal, squares: Decimal, *, sample: bool, root: bool) -> Decimal | None:
-    """numeric_stddev_internal: from the count, the sum and the sum of squares."""
+    """Compute a variance from the count, the sum and the sum of squares (numeric_stddev_internal)."""
     if count == 0 or (sample and count == 1):
         return None
     if not (total.is_finite() and squares.is_finite()):
@@ -252,7 +252,7 @@ def variance(count: int, total: Decimal, squares: Decimal, *, sample: bool, root
 
 
 def variance_of(numerator: Decimal, denominator: Decimal, *, root: bool) -> Decimal:
-    """The quotient, or its root."""
+    """Return the quotient, or its square root if `root` is set."""
     if numerator <= 0:
         return ZERO
     quotient = numeric_div(numerator, denominator)

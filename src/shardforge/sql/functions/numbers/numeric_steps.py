@@ -1,8 +1,9 @@
-"""Arithmetic on numbers of thousands of digits, which yields between its steps.
+"""Arithmetic on numbers with thousands of digits, split into steps so that it can yield to other tasks.
 
-`decimal` holds the interpreter for a whole operation, and its division, root, exponential and logarithm take seconds
-for the longest numerics. Its multiplication is fast at every size, so these operations are built from products here.
-A function that takes a context returns what the context's own method would, and calls that for short numbers.
+`decimal` holds the GIL for a whole operation, and its division, square root, exponential and logarithm take seconds for
+the longest numerics. Its multiplication is fast at every size, so this module builds those operations from
+multiplications. A function that takes a context returns the same result as the context's own method, and delegates to
+that method for short numbers.
 """
 
 from __future__ import annotations
@@ -16,20 +17,20 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.numeric import EXACT
 
 DIVIDED_AT_ONCE: Final = 1000
-"""Digits of a quotient that one step finds."""
+"""The number of quotient digits computed per step."""
 COMPUTED_AT_ONCE: Final = 200
-"""The number of digits up to which `decimal` finds a root, a power or a logarithm in about a millisecond."""
+"""Up to this many digits, `decimal` computes a root, a power or a logarithm in about a millisecond."""
 _LEADING_DIGITS: Final = 300
-"""The number of digits by which one step of `gcd` shortens its numbers, roughly."""
+"""The approximate number of digits by which one step of `gcd` shortens its operands."""
 _FIRST_DIGITS: Final = 8
-"""Newton's steps begin with so many digits from the library."""
+"""Newton's iteration starts from this many digits, computed by `decimal`."""
 _GUARD_DIGITS: Final = 10
 _HALF: Final = Decimal("0.5")
 
 
 @lru_cache(maxsize=512)
 def precision(digits: int, rounding: str = ROUND_HALF_EVEN) -> Context:
-    """A context that keeps so many significant digits, at any magnitude."""
+    """Return a context with `digits` significant digits and the full exponent range."""
     return Context(prec=digits, rounding=rounding, Emax=EXACT.Emax, Emin=EXACT.Emin, traps=[])
 
 
@@ -37,14 +38,14 @@ def precision(digits: int, rounding: str = ROUND_HALF_EVEN) -> Context:
 
 
 def divided(a: Decimal, b: Decimal) -> tuple[Decimal, Decimal]:
-    """The whole quotient, toward zero, and the remainder, with the sign of `a`. `b` is not zero."""
+    """Return the quotient truncated toward zero, and the remainder with the sign of `a`. `b` must not be zero."""
     if a.adjusted() < DIVIDED_AT_ONCE and b.adjusted() > -DIVIDED_AT_ONCE:
         return EXACT.divmod(a, b)
     down = precision(DIVIDED_AT_ONCE, ROUND_DOWN)
     quotient, rest, divisor = Decimal(0), a.copy_abs(), b.copy_abs()
     leading = precision(DIVIDED_AT_ONCE, ROUND_UP).plus(divisor)
     while rest >= divisor:
-        # The estimate is never too large, so the rest never becomes negative.
+        # The estimate is never too large, so the remainder never becomes negative.
         times = max(down.to_integral_value(down.divide(down.plus(rest), leading)), Decimal(1))
         rest = EXACT.subtract(rest, EXACT.multiply(times, divisor))
         quotient = EXACT.add(quotient, times)
@@ -53,7 +54,7 @@ def divided(a: Decimal, b: Decimal) -> tuple[Decimal, Decimal]:
 
 
 def gcd(a: Decimal, b: Decimal) -> Decimal:
-    """The greatest common divisor of two whole numbers that are not negative, by Lehmer's algorithm."""
+    """The greatest common divisor of two non-negative integers, by Lehmer's algorithm."""
     while True:
         if a < b:
             a, b = b, a
@@ -71,7 +72,10 @@ def gcd(a: Decimal, b: Decimal) -> Decimal:
 
 
 def _cofactors(x: int, y: int) -> tuple[int, int, int, int]:
-    """The matrix of Euclid's steps that halve the length of `x` and `y`. Its determinant is ±1, so it keeps any gcd."""
+    """Return the matrix of the Euclidean steps that halve the length of `x` and `y`.
+
+    Its determinant is ±1, so applying it preserves the gcd of any pair.
+    """
     p, q, r, s = 1, 0, 0, 1
     least = 10**_LEADING_DIGITS
     while y > least:
@@ -96,7 +100,7 @@ def sqrt(context: Context, value: Decimal) -> Decimal:
 
 
 def _inverse_root(value: Decimal, digits: int) -> Decimal:
-    """1 / sqrt(value). Each of Newton's steps doubles the digits that are right."""
+    """Compute 1 / sqrt(value) by Newton's iteration. Each step doubles the number of correct digits."""
     work = precision(digits + _GUARD_DIGITS)
     value = work.plus(value)
     if digits <= _FIRST_DIGITS:
@@ -112,7 +116,7 @@ def _inverse_root(value: Decimal, digits: int) -> Decimal:
 
 
 def exp(context: Context, value: Decimal) -> Decimal:
-    """`context.exp(value)`: the series for a small fraction of the value, squared as often as that was halved."""
+    """`context.exp(value)`: halve the value repeatedly, sum the Taylor series, then square once per halving."""
     if _is_short(context, value):
         return context.exp(value)
     halvings = max(2 * math.isqrt(context.prec) + 4 * value.adjusted(), 4 * value.adjusted() + 8, 0) if value else 0
@@ -138,12 +142,12 @@ def ln(context: Context, value: Decimal) -> Decimal:
     distance = EXACT.subtract(value, 1)
     if not distance:
         return Decimal(0)
-    zeros = max(-distance.adjusted(), 0)  # near 1 the logarithm begins with as many zeros as the distance
+    zeros = max(-distance.adjusted(), 0)  # near 1, the logarithm has as many leading zeros as value - 1
     return context.plus(_logarithm(value, context.prec + zeros + _GUARD_DIGITS))
 
 
 def _logarithm(value: Decimal, places: int) -> Decimal:
-    """ln(value) to so many places after the point. Each of Newton's steps doubles the places that are right."""
+    """Compute ln(value) to `places` decimal places. Each Newton step doubles the number of correct digits."""
     work = precision(places + 2 * _GUARD_DIGITS)
     value = work.plus(value)
     if places <= _FIRST_DIGITS:
@@ -153,7 +157,7 @@ def _logarithm(value: Decimal, places: int) -> Decimal:
 
 
 def power(context: Context, base: Decimal, exponent: int) -> Decimal:
-    """`context.power(base, exponent)`, by squaring. Neither is zero."""
+    """`context.power(base, exponent)` by repeated squaring. Neither argument may be zero."""
     if _is_short(context, base):
         return context.power(base, exponent)
     work = precision(context.prec + 2 * _GUARD_DIGITS)

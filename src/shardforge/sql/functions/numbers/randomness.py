@@ -13,7 +13,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import EXACT
 
 _DIGITS_AT_ONCE: Final = 500
-"""Converting between int and Decimal takes quadratic time, so a long number is drawn in pieces."""
+"""Converting between int and Decimal takes quadratic time, so a long number is generated in chunks."""
 
 
 @implements("drandom", context=True)
@@ -24,10 +24,10 @@ def drandom(context: EvalContext) -> float:
 
 @implements("setseed", context=True)
 def setseed(context: EvalContext, seed: float) -> str:
-    """Make what follows from random() repeatable, in our own generator's sequence."""
+    """Make subsequent random() calls repeatable. The sequence is that of our generator, not PostgreSQL's."""
     if not -1 <= seed <= 1:
         raise QueryError(f"setseed parameter {seed:g} is out of allowed range [-1,1]", "22023")
-    context.random = Random(seed)  # the one that it had is the node's, and other sessions use it too
+    context.random = Random(seed)  # do not reseed the old generator: it is the node's, shared with other sessions
     return ""
 
 
@@ -62,7 +62,7 @@ def random_numeric(context: EvalContext, low: Decimal, high: Decimal) -> Decimal
 
 
 def _digits_up_to(random: Random, most: str) -> str:
-    """The digits of an integer from 0 to `most`, each of which is as likely."""
+    """Return the digits of a uniformly distributed integer from 0 to `most`."""
     head = most[:_DIGITS_AT_ONCE]
     while True:
         drawn = str(random.randint(0, int(head))).zfill(len(head))

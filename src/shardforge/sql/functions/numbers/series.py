@@ -16,7 +16,7 @@ def _zero_step() -> QueryError:
 
 @implements("generate_series_step_int4", "generate_series_step_int8")
 def generate_integers(start: int, stop: int, step: int) -> range:
-    """start, start + step, ... up to and with `stop`."""
+    """start, start + step, ... up to and including `stop`."""
     if step == 0:
         raise _zero_step()
     return range(start, stop + (1 if step > 0 else -1), step)
@@ -24,7 +24,7 @@ def generate_integers(start: int, stop: int, step: int) -> range:
 
 @implements("generate_series_int4", "generate_series_int8")
 def generate_integers_by_one(start: int, stop: int) -> range:
-    """start, start + 1, ... up to and with `stop`."""
+    """start, start + 1, ... up to and including `stop`."""
     return range(start, stop + 1)
 
 
@@ -37,7 +37,7 @@ def _check_finite(value: Decimal, what: str) -> None:
 
 @implements("generate_series_step_numeric")
 def generate_numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]:
-    """start, start + step, ... up to and with `stop`; the scale is the larger of the first and the step's."""
+    """start, start + step, ... up to and including `stop`, with the larger scale of `start` and `step`."""
     _check_finite(start, "start value")
     _check_finite(stop, "stop value")
     _check_finite(step, "step size")
@@ -50,7 +50,7 @@ def _numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]
     current = start
     while current <= stop if step > 0 else current >= stop:
         yield current
-        if current == stop:  # one step more might overflow
+        if current == stop:  # another step could overflow
             return
         current = numeric_add(current, step)
 

@@ -1,11 +1,11 @@
-"""Regular expressions matched in time that grows with the text, and no faster.
+"""Regular expression engines with bounded matching time.
 
-Python's `re` tries one way after the other, and a short pattern can have more ways than there is time. RE2 follows all
-ways at once. It knows no backreferences and no look-around; those patterns go to `regex`, which tries too, but lets the
-interpreter go and has a time limit.
+Python's `re` backtracks, so even a short pattern can take exponential time. RE2 runs in time linear in the text, but
+supports neither backreferences nor lookaround. Patterns that need them use the `regex` library, which also backtracks
+but releases the GIL and has a timeout.
 
-Patterns are given in the syntax of `re`, as `regex_parser` writes them. A dot matches every character. All places count
-characters.
+Patterns are given in the syntax of `re`, as `regex_parser` writes them. A dot matches every character. All positions
+are in characters.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from shardforge.scheduler.yielding import due, each, on_thread, yield_point
 from shardforge.sql.types.tokens import patiently
 
 SECONDS_MAX: Final = 10.0
-"""The time limit for `regex` to search one value."""
+"""The timeout for `regex` to search one value."""
 LARGE_TEXT: Final = 500_000
-"""Bytes that are searched on a thread: a few milliseconds."""
+"""Texts of more bytes than this, which take a few milliseconds to search, are searched on a thread."""
 LONG_SOURCE: Final = 2_000
-"""Characters of an expression that Python reads in some two milliseconds."""
+"""Longer patterns are compiled on a thread. Python compiles this many characters in about 2 ms."""
 MEMORY_MAX: Final = 4 << 20
 """The memory limit of one expression's automaton. Beyond it RE2 still works, only slower."""
 _NOWHERE: Final = (-1, -1)
 _CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
-"""The bytes of UTF-8 that begin no character."""
+"""The UTF-8 continuation bytes."""
 
 Span = tuple[int, int]
 
 
 class Found(Protocol):
-    """A match: what callers use of `re.Match`."""
+    """The subset of `re.Match` that callers use."""
 
     def span(self, group: int = 0, /) -> Span: ...
     def start(self) -> int: ...
@@ -70,7 +70,7 @@ class Match:
         return self._spans[0][1]
 
     def groups(self) -> tuple[str | None, ...]:
-        """The submatches, None for those that took no part."""
+        """The submatches, with None for groups that did not participate in the match."""
         return tuple([self[group] for group in range(1, len(self._spans))])
 
     def __getitem__(self, group: int, /) -> str | None:
@@ -80,11 +80,11 @@ class Match:
 
 NEAR: Final = 1_000
 PLACES_KEPT: Final = 4
-"""The search for a group's bounds asks in turn for places at the begin, the middle and the end of a match."""
+"""The number of cached positions. Finding a group's bounds alternates between a match's start, middle and end."""
 
 
 class Subject:
-    """A text to be searched, with its UTF-8 form and the way between their places."""
+    """A text to search, with its UTF-8 encoding and conversions between character and byte offsets."""
 
     __slots__ = ("_places", "data", "slow", "text")
 
@@ -92,12 +92,12 @@ class Subject:
         self.text = text
         self.data = sliced.encoded(text, "surrogatepass")
         self._places = [[0, 0]]
-        """Places that were asked for, each in characters and in bytes."""
+        """Recently used positions, each as [character offset, byte offset]."""
         self.slow = len(self.data) > LARGE_TEXT
-        """Whether the next search may take long; the last one tells."""
+        """Whether the next search is likely to be slow, judging by the previous one."""
 
     def byte(self, character: int) -> int:
-        """The place of a character among the bytes."""
+        """Convert a character offset to a byte offset."""
         if len(self.data) == len(self.text):
             return character
         place = self._near(character, 0)
@@ -107,7 +107,7 @@ class Subject:
         return place[1]
 
     def character(self, byte: int) -> int:
-        """The place of a byte among the characters."""
+        """Convert a byte offset to a character offset."""
         if len(self.data) == len(self.text) or byte < 0:
             return byte
         place = self._near(byte, 1)
@@ -117,7 +117,7 @@ class Subject:
         return place[0]
 
     def _near(self, wanted: int, unit: int) -> list[int]:
-        """The known place to move from. One that is far away is copied, because it may be asked for again."""
+        """Return the nearest cached position to count from. A distant one is copied, so that it stays cached."""
         places = self._places
         place = places[0] if len(places) == 1 else min(places, key=lambda known: abs(known[unit] - wanted))
         if abs(place[unit] - wanted) > NEAR:
@@ -127,7 +127,7 @@ class Subject:
 
 
 def _between[AnyStr: (bytes, str)](value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
-    """`value[start:end]` in pieces."""
+    """Return `value[start:end]` in chunks."""
     if end - start <= sliced.SMALL:
         return (value[start:end],)
     return (value[at : min(at + sliced.SMALL, end)] for at in each(range(start, end, sliced.SMALL)))
@@ -139,7 +139,7 @@ def compiled(source: str, flags: int) -> re.Pattern[str]:
 
 
 def _read[T](compiler: Callable[[str, int], T], source: str, flags: int = 0) -> T:
-    """The compilers of `re` and `regex` are written in Python, so a thread that runs one lets the interpreter go."""
+    """Compile a pattern, on a thread if it is long. Both compilers are Python code, so they share the GIL."""
     return compiler(source, flags) if len(source) <= LONG_SOURCE else on_thread(compiler, source, flags)
 
 
@@ -150,12 +150,12 @@ def escaped(text: str) -> str:
 
 @lru_cache(maxsize=512)
 def matcher(source: str) -> Linear | Backtracking:
-    """The expression, for RE2 if it knows all that is in it. Raises regex.error."""
+    """Compile a pattern for RE2 if RE2 supports it, and otherwise for `regex`. Raises regex.error."""
     return linear(source) or Backtracking(source)
 
 
 def linear(source: str) -> Linear | None:
-    """The expression for RE2; None if it has what RE2 does not know, or is too large for it."""
+    """Compile a pattern for RE2. Returns None if it uses unsupported features or is too large."""
     try:
         return Linear(source)
     except re2.error:
@@ -163,11 +163,11 @@ def linear(source: str) -> Linear | None:
 
 
 class Linear:
-    """An expression for RE2."""
+    """A pattern compiled for RE2."""
 
     def __init__(self, source: str) -> None:
-        """Raises re2.error for what RE2 does not know."""
-        self.source = "(?s)" + source.replace(r"\Z", r"\z")  # a backslash of the text is written \x5c
+        """Raises re2.error if RE2 does not support the pattern."""
+        self.source = "(?s)" + source.replace(r"\Z", r"\z")  # safe: a literal backslash is written \x5c
         self._longest = self._compiled(longest=True)
 
     def _compiled(self, *, longest: bool) -> Callable[..., list[Span]]:
@@ -188,7 +188,7 @@ class Linear:
         return _asked(self._longest, re2._Anchor.UNANCHORED, subject, 0, len(subject.data))[0] != _NOWHERE
 
     def search(self, subject: Subject, start: int, *, longest: bool) -> Span | None:
-        """The first match from a place on; of those that begin there the longest, or the shortest."""
+        """Return the leftmost match at or after `start`: the longest one there, or else the shortest."""
         found = _asked(self._longest, re2._Anchor.UNANCHORED, subject, subject.byte(start), len(subject.data))[0]
         if found == _NOWHERE:
             return None
@@ -196,7 +196,7 @@ class Linear:
         return subject.character(found[0]), subject.character(end)
 
     def submatches(self, subject: Subject, begin: int, end: int) -> list[Span]:
-        """A match and its groups, as a matcher that tries one way after the other would find them."""
+        """Return the spans of a match and its groups, as a backtracking matcher would assign them."""
         spans = _asked(self._with_submatches, re2._Anchor.ANCHOR_BOTH, subject, subject.byte(begin), subject.byte(end))
         return [(subject.character(low), subject.character(high)) for low, high in spans]
 
@@ -206,12 +206,12 @@ class Linear:
         return found[0] != _NOWHERE
 
     def longest(self, subject: Subject, begin: int, limit: int) -> int:
-        """The end of the longest match from a place on that ends at `limit` or before; -1 for none."""
+        """Return the end of the longest match that starts at `begin` and ends by `limit`, or -1."""
         found = _asked(self._longest, re2._Anchor.ANCHOR_START, subject, subject.byte(begin), subject.byte(limit))
         return subject.character(found[0][1])
 
     def _first_end(self, subject: Subject, begin: int, end: int) -> int:
-        """The first end of a match, in bytes: whether there is one up to a place is asked for ever closer places."""
+        """Return the byte offset at which the shortest match ends, found by exponential and binary search."""
         low, high, step = begin - 1, begin, 16
         while high < end and not self._ends(subject, begin, high):
             low, high, step = high, min(high + step, end), 2 * step
@@ -239,7 +239,7 @@ def _asked(match: Callable[..., list[Span]], anchor: Any, subject: Subject, star
 
 
 class Backtracking:
-    """An expression for `regex`."""
+    """A pattern compiled for the `regex` library."""
 
     def __init__(self, source: str) -> None:
         self._source = source
@@ -254,27 +254,27 @@ class Backtracking:
         return _limited(self._first.search, text) is not None
 
     def search(self, text: str, start: int, *, longest: bool) -> list[Span] | None:
-        """The first match from a place on, and its groups; of those that begin there the longest, or any."""
+        """Return the spans of the leftmost match at or after `start`: the longest one there, or else any."""
         found = _limited((self._longest if longest else self._first).search, text, start)
         return None if found is None else list(found.regs)
 
     def end_from(self, text: str, place: int) -> int:
-        """The end of a match that begins at a place; -1 for none."""
+        """Return the end of a match that starts at `place`, or -1."""
         found = _limited(self._first.match, text, place)
         return -1 if found is None else int(found.end())
 
 
 def too_complex() -> QueryError:
-    """54001, for a match that is given up."""
+    """Build the error (54001) for a match that was abandoned as too expensive."""
     return QueryError(
         "regular expression is too complex",
         "54001",
-        hint="Expressions with backreferences, look-around or word boundaries may take ever longer on long texts.",
+        hint="Expressions with backreferences, look-around or word boundaries can be very slow on long texts.",
     )
 
 
 def _limited(method: Callable[..., Any], *args: Any) -> Any:
-    """Call a method of `regex` with a time limit. Raises: 54001."""
+    """Call a method of `regex` with a timeout. Raises: 54001."""
     try:
         return patiently(method, *args, seconds_max=SECONDS_MAX)
     except TimeoutError:

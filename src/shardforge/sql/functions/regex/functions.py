@@ -1,6 +1,7 @@
-"""The regular expression operators (~, ~*, !~, !~*) and functions (regexp_match, regexp_replace, substring ...).
+"""The regular expression operators (~, ~*, !~, !~*) and functions (regexp_match, regexp_replace ...).
 
-`regex` says what is matched; here is what is done with a match. Positions count characters from 1.
+`translate` finds the matches, and this module turns them into SQL results. Positions count characters from 1.
+
 Source: PostgreSQL 15, src/backend/utils/adt/regexp.c and replace_text_regexp in varlena.c.
 """
 
@@ -24,7 +25,7 @@ from shardforge.sql.types.values import Array
 
 
 def matching[F: Callable[..., Any]](*keys: str) -> Callable[[F], F]:
-    """`implements` for a function of a text and an expression, together with its variant for COLLATE "C"."""
+    """Like `implements` for a function of (text, pattern), but also registers its COLLATE "C" variant."""
 
     def register(function: F) -> F:
         def under_c(text: str, pattern: str, *more: Any) -> Any:
@@ -148,7 +149,7 @@ def regexp_instr(
     flags: str = "",
     group: int = 0,
 ) -> int:
-    """The position where the n-th match (or its submatch) begins, or the one just after its end; 0 for none."""
+    """Return the position of the n-th match or its submatch, or the position after it. 0 if there is none."""
     _positive(start, "start")
     _positive(n, "n")
     if endoption not in (0, 1):
@@ -204,7 +205,7 @@ _REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for
 
 
 def _parts(replacement: str) -> Iterator[str | int]:
-    """Split a replacement into plain texts and submatch numbers; 0 is the whole match."""
+    """Split a replacement into literal strings and submatch numbers. 0 is the whole match."""
     done = at = 0
     while (at := replacement.find("\\", at)) >= 0:
         meant = _REFERENCES.get(replacement[at + 1 : at + 2])
@@ -221,7 +222,7 @@ def _parts(replacement: str) -> Iterator[str | int]:
 
 @lru_cache(maxsize=64)
 def _template(replacement: str) -> tuple[Sequence[str | int], bool]:
-    """The parts of a replacement, and whether a submatch is among them."""
+    """Return the parts of a replacement, and whether any of them refers to a submatch."""
     parts = frozen(_parts(replacement))
     return parts, any(isinstance(part, int) and part for part in parts)
 
@@ -267,7 +268,7 @@ def textregexreplace(text: str, pattern: str, replacement: str, flags: str = "")
 def textregexreplace_extended(
     text: str, pattern: str, replacement: str, start: int = 1, n: int | None = None, flags: str = ""
 ) -> str:
-    """regexp_replace from a start: the n-th match, all with 0; without n the flags decide."""
+    """regexp_replace from `start`: replace the n-th match, or all if n is 0. Without n, the flags decide."""
     _positive(start, "start")
     if n is not None and n < 0:
         raise QueryError(f'invalid value for parameter "n": {n}', "22023")
@@ -297,7 +298,7 @@ def _split(regex: Regex, text: str) -> Iterator[str]:
     done = 0
     for found in regex.matches(text):
         begin, end = found.span()
-        # Degenerate matches at the ends of the text, or where the last match ended, split nothing.
+        # Ignore empty matches at either end of the text and immediately after the previous match.
         if begin == end and (begin >= len(text) or end <= done):
             continue
         yield text[done:begin]

@@ -1,10 +1,12 @@
-"""Places the groups of a regular expression within a match, by PostgreSQL's rules.
+"""Computes the spans of capture groups within a match, following PostgreSQL's rules ("dissection").
 
-It is enough to know whether a part of an expression matches a part of the text: the first of two neighbours gets the
-longest text (or, if it prefers that, the shortest) with which the second still matches the rest; of several branches
-the first that matches counts; of a repeated group the last repetition does. A backreference may pass for any text until
-it is reached; if it then differs from its group, the next possibility is tried. The tree has PostgreSQL's shape,
-because its shape decides which parts are neighbours: parts without groups that prefer the same are one part.
+The algorithm only needs to test whether a subexpression matches a substring. In a concatenation, the left part gets the
+longest text (or the shortest, if it is non-greedy) for which the right part still matches the rest. In an alternation,
+the first matching branch wins. A repeated group captures its last repetition. A backreference is assumed to match any
+text until it is reached, and if it then differs from its group, the next candidate is tried.
+
+The tree has the same shape as PostgreSQL's, because the shape determines which parts are concatenated. Adjacent parts
+that have no groups and the same greediness are merged into one.
 
     (\\w+?)(?:-(\\w+))?      ->      (\\w+?)  .  ( * ( -  .  (\\w+) ) )
 
@@ -23,25 +25,26 @@ from shardforge.sql.functions.regex.engines import Backtracking, Linear, Span, S
 from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
 
 STEPS_MAX: Final = 10_000_000
-"""Questions to the matchers about one match."""
+"""The maximum number of steps (matcher calls) spent on dissecting one match."""
 _CHARACTERS_A_STEP: Final = 500
-"""RE2 reads so many in the time that it takes to ask it."""
+"""RE2 scans this many characters in a time equal to the overhead of one call."""
 
 MIXED, _GROUP, _REFERENCE = 4, 8, 16
-"""Flags for a part's contents: parts with different preferences, groups, and backreferences."""
+"""Flags for what a subtree contains: parts with mixed greediness, groups, and backreferences."""
 _PREFERENCE: Final = LONGER | SHORTER
 _ANY_TEXT: Final = Part(".", 0, None)
 _CONTEXTUAL: Final = ("(", r"\A", r"\Z")
-"""How the atoms begin that depend on their place: constraints and backreferences."""
+"""The prefixes of atoms whose match depends on context: constraints and backreferences."""
 _UNREACHED: Final = "(?:|(?!)(?P=unreached))"
 _UNSET: Final = (-1, -1)
 
 
 @dataclass(frozen=True, eq=False)
 class Tree:
-    """A part of an expression.
+    """A subexpression.
 
-    `kind`: "" for one without groups, "." neighbours, "|" branches, "*" a repetition, "\\" a backreference.
+    `kind` is "." for a concatenation, "|" for an alternation, "*" for a repetition, "\\" for a backreference, and ""
+    for a leaf that contains no groups.
     """
 
     kind: str
@@ -84,7 +87,7 @@ def _times(atom: Tree, low: int, high: int | None) -> tuple[Part, ...]:
 
 
 def tree_of(branches: Branches) -> Tree:
-    """The branches of an expression, or of a group, as one part."""
+    """Build the tree for the branches of an expression or group."""
     made = [_branch(branch) for branch in each(branches)]
     if len(made) == 1:
         return made[0]
@@ -96,9 +99,9 @@ def tree_of(branches: Branches) -> Tree:
 
 
 def has_uncertain_reference(branches: Branches) -> bool:
-    """Whether a backreference names a group that is repeated, optional or in one of several branches.
+    """Whether a backreference refers to a group that is repeated, optional or in one of several branches.
 
-    Unlike Perl, PostgreSQL resets such a group at each repetition, and takes the first branch that fits.
+    Unlike Perl, PostgreSQL resets such a group at each repetition, and takes the first branch that matches.
     """
     referenced = {part.reference for part in _all(branches)} - {0}
     return bool(referenced) and not referenced <= set(_certain_groups(branches))
@@ -112,10 +115,11 @@ def _certain_groups(branches: Branches) -> Iterator[int]:
 
 
 def exhaustive(branches: Branches) -> str:
-    """The expression for `regex`, which is made to try every way.
+    """Rewrite the expression so that the `regex` library explores every alternative.
 
-    It skips a repetition that has failed at the same place before, whatever the groups held then, unless it sees a
-    backreference right behind. So each repeated atom is followed by one that is never reached.
+    `regex` skips a repetition that has already failed at the same position, regardless of the captures at that time,
+    unless a backreference follows it directly. Each repeated atom is therefore followed by an unreachable
+    backreference.
     """
     return f"(?:{_unguarded(branches)})(?P<unreached>)"
 
@@ -131,7 +135,7 @@ def _unguarded(branches: Branches) -> str:
 
 
 def with_narrow_references(branches: Branches) -> Branches:
-    """The branches with backreferences that pass only for what their groups match, which leaves fewer places to try."""
+    """Restrict each backreference to the pattern of its group, which leaves fewer positions to try."""
     groups = {
         part.group: part.branches
         for part in _all(branches)
@@ -157,7 +161,11 @@ def _all(branches: Branches) -> Iterator[Part]:
 
 
 def _branch(parts: tuple[Part, ...]) -> Tree:
-    """Parts in a row. Those before the first that is of interest are one, it is another, and so is the rest."""
+    """Build the tree for a concatenation.
+
+    It is split at the first part that needs dissection into three subtrees: the plain parts before it, that part, and
+    the rest.
+    """
     plain: list[Part] = []
     preferred = 0
     for at, part in enumerate(each(parts)):
@@ -211,7 +219,7 @@ def _repeated(atom: Tree, part: Part) -> Tree:
     if not atom.flags & (_GROUP | _REFERENCE):
         return Tree("", parts, flags)
     if low > 0 and not atom.flags & _REFERENCE:
-        # Only the last repetition counts, so the others are one part without groups.
+        # Only the last repetition captures, so the others form one leaf without groups.
         others = _times(atom, low - 1, None if high is None else high - 1)
         return Tree(".", parts, flags, (Tree("", others, flags & _PREFERENCE), atom))
     return Tree("*", parts, flags, (atom,), quantified=part)
@@ -224,7 +232,7 @@ def _single(atom: str) -> Backtracking:
 
 
 class Dissection:
-    """Takes one match apart. Its methods raise 54001 after `STEPS_MAX` steps."""
+    """Computes the capture groups of one match. Its methods raise 54001 after `STEPS_MAX` steps."""
 
     def __init__(self, subject: Subject, groups: int) -> None:
         self._subject = subject
@@ -232,11 +240,11 @@ class Dissection:
         self._steps = 0
 
     def spans(self, tree: Tree, begin: int, end: int) -> list[Span] | None:
-        """The match between two places, and its groups; None if its backreferences do not hold."""
+        """Return the spans of the match from `begin` to `end` and its groups, or None if a backreference fails."""
         return [(begin, end), *self._spans[1:]] if self._holds(tree, begin, end) else None
 
     def _holds(self, tree: Tree, begin: int, end: int) -> bool:
-        """Set the groups of a part that fits between two places, unless its backreferences do not hold there."""
+        """Set the groups of a subtree that matches `begin` to `end`. Returns False if a backreference fails."""
         if not tree.flags & (_GROUP | _REFERENCE):
             return True
         before = self._spans.copy()
@@ -274,17 +282,20 @@ class Dissection:
         if rest or count < reference.low or (reference.high is not None and count > reference.high):
             return False
         text, size = self._subject.text, last - first
-        # Copies in a row are equal to themselves, shifted by one copy.
+        # Text that consists of repeated copies equals itself shifted by one copy.
         return not count or (
             text.startswith(text[first:last], begin) and text.startswith(text[begin : end - size], begin + size)
         )
 
     def _repeats(self, tree: Tree, begin: int, end: int) -> bool:
-        """Each repetition takes what it prefers and leaves a rest that fits. The groups are those of the last one."""
+        """Dissect a repetition. The groups are captured from the last iteration.
+
+        Each iteration takes its preferred length, provided that the remainder still matches.
+        """
         (atom,) = tree.children
         low, high, before = tree.quantified.low, tree.quantified.high, self._spans
         if begin == end:
-            once = (low > 0 or not atom.flags & SHORTER) and self._fits(atom, begin, end)  # rather than not at all
+            once = (low > 0 or not atom.flags & SHORTER) and self._fits(atom, begin, end)  # prefer one empty iteration
             return (once and self._holds(atom, begin, end)) or low == 0
         tried: set[tuple[int, int]] = set()
         begins, open_ends = [begin], [self.ends(atom, begin, end)]
@@ -295,7 +306,7 @@ class Dissection:
                 begins.pop()
                 continue
             done = place == end and count >= low
-            # With bounds it matters how many repetitions there have been.
+            # If the quantifier has bounds, the iteration count is part of the state.
             state = (place, min(count, low) if high is None else count)
             moves = place > begins[-1] or count < low
             if not done and (not moves or state in tried or count == high):
@@ -310,7 +321,7 @@ class Dissection:
             open_ends.append(self.ends(atom, place, end))
         return False
 
-    # ---------------------------------------------------------------- where a part matches
+    # ---------------------------------------------------------------- matching subexpressions
 
     def _spend(self, steps: int) -> None:
         self._steps += steps
@@ -341,10 +352,10 @@ class Dissection:
             place = tree.linear.longest(self._subject, begin, place - 1) if place > begin else -1
 
     def _reached(self, parts: tuple[Part, ...], places: set[int], limit: int) -> set[int]:
-        """The possible ends of a sequence of parts that starts at any of `places`.
+        """Return the possible ends of a sequence of parts that starts at any position in `places`.
 
-        This follows all ways at once, for parts that RE2 does not know. `regex` cannot be told where a match has to end
-        without losing sight of the text behind.
+        This tracks all alternatives at once, and is used for parts that RE2 does not support. The `regex` library
+        cannot be used, because limiting where its match ends would also hide the text after that position.
         """
         for part in parts:
             for _ in range(part.low):
@@ -357,7 +368,7 @@ class Dissection:
         return places
 
     def _after(self, part: Part, places: set[int], limit: int) -> set[int]:
-        """The possible ends of an atom that starts at any of `places`."""
+        """Return the possible ends of an atom that starts at any position in `places`."""
         self._spend(1 + len(places))
         if part.branches:
             return set().union(*(self._reached(branch, places, limit) for branch in part.branches))

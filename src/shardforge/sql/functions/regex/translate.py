@@ -1,10 +1,11 @@
-"""PostgreSQL's regular expressions, matched by `re`, RE2 or `regex`.
+"""Matches PostgreSQL's regular expressions using `re`, RE2 or the `regex` library.
 
-Whether a text matches is the same question for all. Where a match ends is not: PostgreSQL takes the longest (or, when
-the first quantifier is non-greedy, the shortest) match of the whole expression, Python the first that backtracking
-finds. So `re` is asked only where both must agree, and where it cannot take long: in short texts, with one quantifier
-at most that leaves it a choice. `engines` does the rest. Submatches agree where branches cannot compete; where they
-could differ, `submatches` takes the match apart.
+All engines agree on whether a text matches, but not on where a match ends. PostgreSQL takes the longest match of the
+whole expression (the shortest if the first quantifier is non-greedy), whereas Python takes the first one that
+backtracking finds. `re` is therefore used only where both must agree and where it cannot be slow: on short texts, for
+patterns with at most one quantifier that can backtrack. `engines` handles all other cases. Submatches agree as long as
+branches cannot compete. Where they could differ, `submatches` dissects the match.
+
 Source: PostgreSQL 15, chapter 9.7.3.
 """
 
@@ -38,7 +39,7 @@ from shardforge.sql.types.regex_alphabet import NATURAL
 from shardforge.sql.types.regex_parser import SHORTER, UNDER_C, invalid, parse_regex
 
 SHORT = 500
-"""Characters of a text that `re` searches in a millisecond, however often it has to try, if there is one choice."""
+"""The text length that `re` searches within a millisecond, even in the worst case, given one choice point."""
 CHOICES_MAX = 1
 
 
@@ -51,15 +52,15 @@ class Regex:
         self._source = source.removeprefix(UNDER_C)
         self._text, self._branches = root.text, root.branches
         self._dissects = self.groups > 0 and has_uncertain_reference(root.branches)
-        """Whether backtracking finds other matches than PostgreSQL, so that only a dissection can tell."""
+        """Whether backtracking may find different matches than PostgreSQL, so that dissection must decide."""
         self._tree = tree_of(with_narrow_references(root.branches) if self._dissects else root.branches)
         self._greedy = not self._tree.flags & SHORTER
         self.quick = root.choices <= CHOICES_MAX and not self._dissects
-        """Whether `re` finds out soon whether a short text matches."""
-        # One greedy quantifier takes as much as it can, which makes the match as long as it can be.
+        """Whether `re` can quickly test a short text for a match."""
+        # With a single greedy quantifier, the first match found is also the longest.
         longest_first = self.quick and not (lazy or root.competing)
         self._direct = root.fixed or longest_first or root.ends_text
-        """Whether the first match that backtracking finds is PostgreSQL's in extent."""
+        """Whether the first match that backtracking finds has the same span as PostgreSQL's match."""
         self._ambiguous = root.mixed or root.competing or bool(self._tree.flags & MIXED)
         """Whether its submatches could differ from PostgreSQL's."""
 
@@ -75,11 +76,11 @@ class Regex:
         return Backtracking(exhaustive(self._branches))
 
     def _translated(self, text: str) -> str:
-        """A text as the matchers see it."""
+        """Convert a text to the form that the matchers search."""
         return self._alphabet.text(self._alphabet.lower(text) if self._lowers else text)
 
     def test(self, text: str) -> bool:
-        """Whether the text holds a match."""
+        """Whether the text contains a match."""
         if self._lowers or not text.isascii():
             text = self._translated(text)
         if self.quick and len(text) <= SHORT:
@@ -89,13 +90,13 @@ class Regex:
         return matcher(self._text).holds(text)
 
     def search(self, text: str, *, captures: bool = False) -> Found | None:
-        """The first match, as `matches` gives it."""
+        """Return the first result of `matches`, or None."""
         return next(self.matches(text, captures=captures), None)
 
     def matches(self, text: str, start: int = 0, *, captures: bool = False) -> Iterator[Found]:
-        """Every match from `start` on, which context before it still constrains.
+        """Yield every match at or after `start`. Constraints can still see the text before `start`.
 
-        After an empty match the search goes on a character later. Raises: 54001.
+        After an empty match, the search continues one character later. Raises: 54001.
         """
         search = self._searching(text, captures=captures and self.groups > 0)
         at = start
@@ -139,11 +140,11 @@ class Regex:
             return spans
         (begin, end), dissection = spans[0], Dissection(subject, self.groups)
         ends = (end,) if has_extent else dissection.ends(self._tree, begin, end)
-        # PostgreSQL's rules do not try every way in which backreferences may hold. Then the match stays as found.
+        # PostgreSQL's rules do not try every assignment that satisfies backreferences. Fall back to the match found.
         return next(filter(None, (dissection.spans(self._tree, begin, place) for place in ends)), spans)
 
     def _dissected(self, subject: Subject, start: int) -> list[Span] | None:
-        """The first match from a place on whose backreferences hold by PostgreSQL's rules."""
+        """Return the first match at or after `start` whose backreferences hold under PostgreSQL's rules."""
         dissection, text = Dissection(subject, self.groups), subject.text
         while start <= len(text) and (found := self._candidates.search(text, start, longest=False)):
             begin = found[0][0]
@@ -156,7 +157,7 @@ class Regex:
 
 @lru_cache(maxsize=512)
 def compile_regex(source: str, options: str = "") -> Regex:
-    """The expression under options (i, n, s ...; not g); cached."""
+    """Compile an expression with options (i, n, s ..., but not g). The result is cached."""
     try:
         return Regex(source, options)
     except RecursionError:
@@ -164,6 +165,6 @@ def compile_regex(source: str, options: str = "") -> Regex:
 
 
 def for_re2(source: str, options: str) -> str | None:
-    """An expression in RE2's syntax, to ask whether texts as they are hold a match; None if RE2 does not know it."""
+    """Translate an expression to RE2 syntax for testing untranslated texts. None if RE2 does not support it."""
     found = linear(parse_regex(source, options, NATURAL).root.text)
     return None if found is None else found.source

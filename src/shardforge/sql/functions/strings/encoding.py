@@ -27,11 +27,11 @@ from shardforge.sql.types.binary import decode_escaped, decode_hex, encode_escap
 from shardforge.sql.types.registry import send_function, supported
 
 DIGESTED_AT_ONCE = 1_000_000
-"""Bytes: some two milliseconds. More are digested on a thread."""
+"""Inputs of more bytes than this (about 2 ms of work) are hashed on a thread."""
 
 
 def digested(make: Callable[[bytes], Any], data: bytes) -> Any:
-    """`make(data)`, for a function of hashlib or zlib: these let the interpreter go."""
+    """Call `make(data)`, on a thread for large data. `make` is from hashlib or zlib, which release the GIL."""
     return make(data) if len(data) <= DIGESTED_AT_ONCE else on_thread(make, data)
 
 
@@ -55,7 +55,7 @@ _LINES_AT_ONCE = 1000
 
 
 def encode_base64(data: bytes) -> str:
-    """Lines of 76 characters. A line feed follows each line that holds all of its 57 bytes."""
+    """Encode as base64 in lines of 76 characters. Every full line (57 input bytes) ends with a line feed."""
     if len(data) > _LINE_BYTES * _LINES_AT_ONCE:
         return sliced.grown(map(encode_base64, sliced.slices(data, _LINE_BYTES * _LINES_AT_ONCE)))
     text = base64.encodebytes(data).decode("ascii")
@@ -68,7 +68,7 @@ _BASE64 = {char: code for code, char in enumerate("ABCDEFGHIJKLMNOPQRSTUVWXYZabc
 
 
 def decode_base64(text: str) -> bytes:
-    """The bytes of symbols and blanks. Raises: 22023."""
+    """Decode base64, ignoring white space. Raises: 22023."""
     found: list[bytes] = []
     rest, kept = "", 3
     for piece in sliced.slices(text, sliced.STRETCH):
@@ -92,7 +92,7 @@ def decode_base64(text: str) -> bytes:
 
 
 def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
-    """The bits of a group of symbols, and how many bytes each group gives from now on: the first "=" decides that."""
+    """Decode a group of symbols. Returns its bits and the bytes per group, which the first "=" reduces."""
     bits = 0
     for position, char in enumerate(symbols):
         if char == "=" and kept == 3:
@@ -106,7 +106,7 @@ def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
 
 
 _ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (0, *range(128, 256))}
-"""Zero bytes and those above 127 in octal, backslashes doubled."""
+"""Escapes zero bytes and bytes above 127 in octal, and doubles backslashes."""
 
 _ENCODERS: dict[str, tuple[Callable[[bytes], str], Callable[[str], bytes]]] = {
     "hex": (encode_hex, decode_hex),
@@ -139,19 +139,19 @@ def _encoding(name: str, role: str) -> str:
 
 @implements("pg_convert_to")
 def convert_to(text: str, encoding: str) -> bytes:
-    """The text's bytes in an encoding."""
+    """Encode text in the given encoding."""
     return encodings.encode(text, _encoding(encoding, "destination"))
 
 
 @implements("pg_convert_from")
 def convert_from(data: bytes, encoding: str) -> str:
-    """Bytes in an encoding as text."""
+    """Decode bytes in the given encoding to text."""
     return encodings.decode(data, _encoding(encoding, "source"))
 
 
 @implements("pg_convert")
 def convert(data: bytes, source: str, destination: str) -> bytes:
-    """Bytes of one encoding in another."""
+    """Convert bytes from one encoding to another."""
     return convert_to(convert_from(data, source), destination)
 
 
@@ -224,5 +224,5 @@ implements("bytea_smaller")(min)
 
 @implements("bytea_reverse")
 def bytea_reverse(data: bytes) -> bytes:
-    """The bytes from the last to the first."""
+    """Reverse the bytes."""
     return sliced.joined([piece[::-1] for piece in sliced.slices(data, sliced.PIECE)][::-1])

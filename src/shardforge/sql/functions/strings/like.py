@@ -1,6 +1,8 @@
 """LIKE, ILIKE and the translation of SIMILAR TO patterns into regular expressions.
 
-% stands for any run of characters, _ for one, a backslash for the next character itself; ILIKE takes no heed of case.
+% matches any sequence of characters, _ matches one character, and a backslash escapes the next character. ILIKE ignores
+case.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{like,like_match}.c and similar_escape_internal in regexp.c.
 """
 
@@ -25,17 +27,18 @@ from shardforge.sql.types.collation.icu import case_function
 
 Matcher = Callable[[str], object]
 COMPARED_AT_ONCE = 500_000
-"""Characters of a pattern that are compared with a text in some two milliseconds."""
+"""The number of character comparisons between pattern and text that take about 2 ms."""
 _PARTS = re.compile(r"(%{1,8192})|(_)|\\(.)|([^%_\\]{1,8192})", re.DOTALL)
-"""A longer run is several parts, so that no match takes long."""
+"""Runs longer than 8192 characters are split into several parts, so that no single match is slow."""
 
 
 @lru_cache(maxsize=1024)
 def like_matcher(pattern: str) -> Matcher:
-    """A function that is true of the texts LIKE `pattern`.
+    """Return a predicate for `text LIKE pattern`.
 
-    What stands between two % takes the first place where it fits, for good: whatever follows, a later place would not
-    match more. So a text is read once, however many % there are.
+    Each piece between two % signs is matched at its first occurrence and never retried, because a later occurrence
+    cannot help the rest of the pattern to match. The text is therefore scanned once, regardless of the number of %
+    signs.
     """
     if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
         return _unfinished(pattern[: len(pattern) - 1])
@@ -66,10 +69,10 @@ class _Piece:
         self.literal = True
         """Whether the piece has no _, so that it matches exactly `text`."""
         self._parts: list[str] = Pile()
-        """Texts, and an empty one for each _."""
+        """The literal strings of the piece, with an empty string for each _."""
 
     def add(self, text: str, *, any_character: bool) -> None:
-        """The next part of the pattern: a text, or a _."""
+        """Append a literal string or a _ to the piece."""
         self.literal = self.literal and not any_character
         self.length += len(text) or 1
         self._parts.append(text)
@@ -80,11 +83,14 @@ class _Piece:
         return sliced.enclosed("", self._parts, "", "")
 
     def expression(self) -> re.Pattern[str]:
-        """The piece as a regular expression. It matches one length only, so it never backtracks."""
+        """The piece as a regular expression. It has a fixed length, so it never backtracks."""
         return compiled(sliced.grown(escaped(text) or "." for text in each(self._parts)), re.DOTALL)
 
     def search(self) -> Callable[[str, int, int], re.Match[str] | None]:
-        """Finds its first place between two others. It may be compared at each, so a long text takes many turns."""
+        """Return a function that finds the piece's first occurrence between two positions.
+
+        The piece may be compared at every position, so a long text is searched in chunks, yielding between them.
+        """
         search, more, step = self.expression().search, self.length - 1, max(1, COMPARED_AT_ONCE // self.length)
 
         def in_steps(text: str, start: int, end: int) -> re.Match[str] | None:
@@ -147,7 +153,7 @@ def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
 
 
 def like_by_keys(text: str, pattern: str, key: Callable[[str], bytes]) -> bool:
-    """LIKE under a nondeterministic collation: what stands between two wildcards matches any text with its key."""
+    """LIKE under a nondeterministic collation: a literal part matches any substring with the same sort key."""
     if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
         raise QueryError("LIKE pattern must not end with escape character", "22025")
     size = len(text)
@@ -168,7 +174,7 @@ def like_by_keys(text: str, pattern: str, key: Callable[[str], bytes]) -> bool:
 
 
 def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str], bytes], least: int) -> Iterator[int]:
-    """The ends of the parts of a text that have a key. They may have any length, as characters can be ignored."""
+    """Yield the ends of substrings with the sort key `wanted`. Ignorable characters make any length possible."""
     for start in starts:
         for end in range(max(start, least), len(text) + 1) if start < len(text) else ():
             yield_point()
@@ -177,7 +183,7 @@ def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str]
 
 
 def _unfinished(pattern: str) -> Matcher:
-    """The matcher for a pattern that ends in a lone escape: an error for a text that gets that far, else no match."""
+    """Match a pattern that ends in a lone escape: raise an error if matching reaches it, else return False."""
     reaches = like_matcher(sliced.enclosed("", [pattern], "", "_%"))
 
     def match(text: str) -> bool:
@@ -213,7 +219,7 @@ def texticnlike(text: str, pattern: str) -> bool:
 
 
 def _implement_ilike(ctype: str, fold: Callable[[str], str]) -> None:
-    """ILIKE and NOT ILIKE for a collation with its own lower case (`pgdata.ctypes`)."""
+    """Register ILIKE and NOT ILIKE for a collation with its own lower-casing rules (`pgdata.ctypes`)."""
 
     def matches(text: str, pattern: str) -> bool:
         return bool(like_matcher(fold(pattern))(fold(text)))
@@ -224,7 +230,7 @@ def _implement_ilike(ctype: str, fold: Callable[[str], str]) -> None:
 
 @cache
 def _turkish_lower() -> Callable[[str], str]:
-    """ICU is loaded at the first use."""
+    """Return the Turkish lower-casing function, loading ICU on first use."""
     return case_function("lower", "tr")
 
 
@@ -258,7 +264,7 @@ def _check_escape(escape: str) -> None:
 
 @implements("like_escape")
 def like_escape(pattern: str, escape: str) -> str:
-    """The pattern with a backslash as its escape character."""
+    """Rewrite a pattern to use a backslash as its escape character."""
     _check_escape(escape)
     if escape == "\\":
         return pattern
@@ -278,7 +284,7 @@ def like_escape(pattern: str, escape: str) -> str:
 
 @implements("like_escape_bytea")
 def like_escape_bytea(pattern: bytes, escape: bytes) -> bytes:
-    """The pattern with a backslash as its escape byte."""
+    """Rewrite a pattern to use a backslash as its escape byte."""
     return encodings.encode(like_escape(_characters(pattern), _characters(escape)), "LATIN1")
 
 
@@ -289,7 +295,7 @@ _SIMILAR = {"%": ".*", "_": ".", "(": "(?:", "\\": "\\\\", ".": "\\.", "^": "\\^
 
 @implements("similar_to_escape_2")
 def similar_to_escape(pattern: str, escape: str) -> str:
-    """The regular expression of a SIMILAR TO pattern with this escape character (none when empty)."""
+    """Translate a SIMILAR TO pattern to a regular expression. An empty `escape` disables escaping."""
     _check_escape(escape)
     out = "^(?:"
     after_escape = in_class = False
@@ -324,5 +330,5 @@ implements("similar_to_escape_1")(lambda pattern: similar_to_escape(pattern, "\\
 
 @implements("similar_escape")
 def similar_escape(pattern: str | None, escape: str | None) -> str | None:
-    """The older form: a NULL escape character is a backslash."""
+    """The older form of similar_to_escape, in which a NULL escape means a backslash."""
     return None if pattern is None else similar_to_escape(pattern, "\\" if escape is None else escape)

@@ -1,4 +1,6 @@
-"""normalize() and IS NORMALIZED. A long text is normalized in pieces, cut where no character affects its neighbour.
+"""normalize() and IS NORMALIZED.
+
+A long text is normalized in chunks, split only where no character affects its neighbor.
 
 Source: Unicode Standard Annex #15; PostgreSQL 15, src/backend/utils/adt/varlena.c.
 """
@@ -19,7 +21,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.registry import implements
 
 NORMALIZED_AT_ONCE: Final = 1000
-"""Characters. The library sorts a run of accents in quadratic time, so pieces are short."""
+"""The chunk size in characters. It is small because the library sorts combining marks in quadratic time."""
 _FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
 
 
@@ -40,7 +42,7 @@ def normalize(text: str, name: str) -> str:
 
 
 def _by_age(text: str) -> Iterator[tuple[str, bool]]:
-    """The runs of a text, each with whether its characters are newer than `letters`: those stay as they are."""
+    """Split a text into runs, flagging characters newer than the tables of `letters`, which stay unchanged."""
     start = 0
     for known in sliced.split(letters.without_newer(text), letters.NEWER):
         end = start + len(known)
@@ -80,13 +82,13 @@ def _pieces(text: str) -> Iterator[str]:
 
 
 def _joins_the_previous(char: str) -> bool:
-    """Whether a character may be composed with, or moved before, the one before it: marks and some vowel letters."""
+    """Whether a character can compose or reorder with the previous one, as marks and some vowel letters can."""
     first = unicodedata.normalize("NFKD", char)[0]
     return unicodedata.category(first)[0] == "M" or "\u1160" <= first <= "\u11ff" or first == "\U00016d67"
 
 
 def _decomposed(text: str, form: str) -> str:
-    """The text decomposed for `form`, with each run of accents in canonical order, in linear time."""
+    """Decompose text for `form` in linear time, with each run of combining marks in canonical order."""
     apart: Any = form.replace("C", "D")
     chars = chain.from_iterable(unicodedata.normalize(apart, char) for char in each(text))
     found = StringIO()

@@ -1,4 +1,4 @@
-"""Functions of text. The collation is C; case follows Unicode's simple mappings, as PostgreSQL's C.UTF-8 does.
+"""Text functions. The collation is C, and case follows Unicode's simple mappings, as in C.UTF-8.
 
 Lengths and positions count characters. Source: PostgreSQL 15, src/backend/utils/adt/{varlena,oracle_compat,quote}.c.
 """
@@ -33,7 +33,7 @@ def _too_large() -> QueryError:
 
 
 def check_length(length: int) -> None:
-    """Refuse a result of so many characters if no text can hold it. Raises: 54000."""
+    """Check that a result of `length` characters does not exceed the maximum text size. Raises: 54000."""
     if length > LENGTH_BYTES_MAX:
         raise QueryError("out of memory", "54000", detail=f"Cannot enlarge string buffer to {length} bytes.")
 
@@ -51,14 +51,14 @@ implements("initcap_ascii")(lambda text: _in_title_case(text, _ASCII_WORDS))
 
 @implements("initcap")
 def initcap(text: str) -> str:
-    """The first letter of each word (letters and digits) in upper case, the others in lower."""
+    """Convert the first letter of each word (a run of letters and digits) to upper case, and the rest to lower."""
     return _in_title_case(text, letters.runs_of("alnum"))
 
 
 def _in_title_case(text: str, words: re.Pattern[str]) -> str:
     if len(text) <= STRETCH:
         return words.sub(_capitalized, text)
-    # Each piece is read with the character before it, which says whether it begins amid a word.
+    # Prepend the previous character to each chunk, to detect whether the chunk starts in the middle of a word.
     return sliced.grown(
         words.sub(_capitalized, (text[at - 1] if at else " ") + piece)[1:]
         for at, piece in zip(range(0, len(text), STRETCH), sliced.slices(text, STRETCH), strict=True)
@@ -72,7 +72,7 @@ def _capitalized(word: re.Match[str]) -> str:
 
 @implements("textoctetlen", "bpcharoctetlen")
 def octet_length(text: str) -> int:
-    """Bytes of the text in UTF-8."""
+    """The length of the text in UTF-8 bytes."""
     if text.isascii():
         return len(text)
     return len(text.encode()) if len(text) <= SMALL else sum(map(octet_length, sliced.slices(text, SMALL)))
@@ -85,14 +85,14 @@ implements("text_reverse")(lambda text: text[::-1])
 
 @implements("repeat")
 def repeat(text: str, count: int) -> str:
-    """`count` copies; none when negative."""
+    """Repeat text `count` times. A negative count returns an empty string."""
     if count > 0 and octet_length(text) * count > LENGTH_BYTES_MAX:
         raise _too_large()
     return text * count if len(text) * count <= PIECE else sliced.grown(cycled(text, len(text) * count))
 
 
 def cycled[AnyStr: (bytes, str)](text: AnyStr, length: int) -> Iterator[AnyStr]:
-    """The first `length` characters or bytes of the endlessly repeated text, in pieces with a yield after each."""
+    """Repeat `text` up to `length` characters or bytes, in chunks with a yield point after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):
         yield from sliced.slices(block[: length - at], PIECE)
@@ -122,13 +122,13 @@ def character(code: int) -> str:
 
 
 def _in_a_row(*values: Any) -> Any:
-    """Long texts, or long bytes, as one."""
+    """Concatenate long strings or long byte strings."""
     return sliced.enclosed("", values, "", "") if isinstance(values[0], str) else sliced.joined(values)
 
 
 @implements("text_substr", "bytea_substr", "bitsubstr")
 def substring(value: Any, start: int, length: int) -> Any:
-    """Part of a string, from 1."""
+    """Return a substring. `start` counts from 1."""
     if length < 0:
         raise QueryError("negative substring length not allowed", "22011")
     first, end = start - 1 if start > 0 else 0, start + length - 1 if start + length > 0 else 0
@@ -137,14 +137,14 @@ def substring(value: Any, start: int, length: int) -> Any:
 
 @implements("text_substr_no_len", "bytea_substr_no_len", "bitsubstr_no_len")
 def rest_from(value: Any, start: int) -> Any:
-    """The string from a position on."""
+    """Return the substring from position `start` to the end."""
     first = start - 1 if start > 0 else 0
     return value[first:]
 
 
 @implements("textoverlay", "byteaoverlay", "bitoverlay")
 def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
-    """`replacement` in the place of `length` characters, bytes or bits."""
+    """Replace `length` characters, bytes or bits at `start` with `replacement`."""
     if start <= 0:
         raise QueryError("negative substring length not allowed", "22011")
     end = start + length
@@ -172,13 +172,13 @@ implements("text_starts_with")(lambda text, prefix: text.startswith(prefix))
 
 @implements("text_left")
 def left(text: str, count: int) -> str:
-    """The first characters; all but the last ones when `count` is negative."""
+    """Return the first `count` characters, or all but the last -`count` if it is negative."""
     return text[:count]
 
 
 @implements("text_right")
 def right(text: str, count: int) -> str:
-    """The last characters; all but the first ones when `count` is negative."""
+    """Return the last `count` characters, or all but the first -`count` if it is negative."""
     if not count:
         return ""
     return text[-count:]
@@ -186,7 +186,7 @@ def right(text: str, count: int) -> str:
 
 @implements("split_part")
 def split_part(text: str, delimiter: str, position: int) -> str:
-    """The field at a position, from the end when negative; empty when there is none."""
+    """Return the field at a position, counted from the end if negative. Empty if there is no such field."""
     if position == 0:
         raise QueryError("field position must not be zero", "22023")
     if not text:
@@ -229,7 +229,7 @@ def btrim(value: Any, characters: Any = " ") -> Any:
 
 
 def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
-    """The text with `missing` characters of the repeated `fill` before or after it."""
+    """Pad text on the left or right with `missing` characters, repeating `fill` as needed."""
     if len(text) + missing <= PIECE:
         padding = (fill * (missing // len(fill) + 1))[:missing]
         return padding + text if on_left else text + padding
@@ -239,7 +239,7 @@ def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
 
 @implements("lpad")
 def lpad(text: str, length: int, fill: str) -> str:
-    """Fill up on the left to a length, or cut to it."""
+    """Pad text on the left to `length`, or truncate it to that length."""
     if length > LENGTH_BYTES_MAX // 4:
         raise _too_large()
     missing = length - len(text)
@@ -250,7 +250,7 @@ def lpad(text: str, length: int, fill: str) -> str:
 
 @implements("rpad")
 def rpad(text: str, length: int, fill: str) -> str:
-    """Fill up on the right to a length, or cut to it."""
+    """Pad text on the right to `length`, or truncate it to that length."""
     if length > LENGTH_BYTES_MAX // 4:
         raise _too_large()
     missing = length - len(text)
@@ -265,7 +265,7 @@ implements("rpad(text,integer)")(lambda text, length: rpad(text, length, " "))
 
 @implements("replace_text")
 def replace(text: str, old: str, new: str) -> str:
-    """Every occurrence; an empty pattern occurs nowhere."""
+    """Replace every occurrence of `old` with `new`. An empty `old` never matches."""
     if not old:
         return text
     if len(text) * len(new) > LENGTH_BYTES_MAX:
@@ -276,7 +276,7 @@ def replace(text: str, old: str, new: str) -> str:
 
 @implements("translate")
 def translate(text: str, characters: str, replacements: str) -> str:
-    """Character by character; those without a replacement are dropped, and the first mapping counts."""
+    """Map characters to replacements. Those without one are deleted, and a character's first mapping wins."""
     table: dict[int, str] = {}
     for position, char in enumerate(each(characters)):
         table.setdefault(ord(char), replacements[position : position + 1])
@@ -309,7 +309,7 @@ def text_char(text: str) -> str:
 
 @implements("nameconcatoid")
 def nameconcatoid(name: str, oid: int) -> str:
-    """name_oid, the name cut so that it fits."""
+    """Return name_oid, truncating the name so that the result fits in a name."""
     suffix = f"_{oid}"
     return name.encode()[: 63 - len(suffix)].decode(errors="ignore") + suffix
 

@@ -32,7 +32,7 @@ _TEXTUAL = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.
 
 
 def text_of(type_oid: int) -> TextOf:
-    """A value's output text, for functions that take any type."""
+    """Return the function that converts a value to its output text, for functions that accept any type."""
     if type_oid in _TEXTUAL:
         return _as_it_is
     return _written_by(codec(type_oid).output)
@@ -44,12 +44,12 @@ def _as_it_is(_context: EvalContext, value: str) -> str:
 
 @lru_cache(maxsize=512)
 def _written_by(output: Callable[[TypeSettings], Output]) -> TextOf:
-    """The writer that all arguments of a type share, since a VARIADIC array may have millions."""
+    """Return one cached writer per type, because a VARIADIC array may have millions of arguments."""
     return lambda context, value: output(context.settings)(value)
 
 
 def cast_to_text(type_oid: int) -> TextOf:
-    """A value cast to text, which differs from its output for boolean, char(n) and inet."""
+    """Return the cast to text, which differs from the output function for boolean, char(n) and inet."""
     if type_oid == oids.BOOL:
         return lambda _context, value: "true" if value else "false"
     if type_oid == oids.BPCHAR:
@@ -66,13 +66,13 @@ _PLAIN_IDENTIFIER = re.compile("[a-z_][a-z0-9_]*+")
 
 @cache
 def reserved_words() -> frozenset[str]:
-    """Keywords that an identifier must be quoted to be: all but PostgreSQL's unreserved ones."""
+    """The keywords that must be quoted when used as identifiers: all but PostgreSQL's unreserved ones."""
     return frozenset(row[0] for row in pgdata.keywords() if row[1] != "U")
 
 
 @implements("quote_ident")
 def quote_ident(name: str) -> str:
-    """The name as SQL would need it written."""
+    """Quote a name as an SQL identifier, if necessary."""
     if len(name) > STRETCH:
         plain = all(_PLAIN_IDENTIFIER.fullmatch(name[0] + piece) for piece in sliced.slices(name, STRETCH))
         return name if plain else sliced.quoted(name, _in_double_quotes)
@@ -87,7 +87,7 @@ def _in_double_quotes(name: str) -> str:
 
 @implements("quote_literal")
 def quote_literal(text: str) -> str:
-    """The text as a literal; with a backslash in it, in the E'' form."""
+    """Quote text as an SQL literal, using the E'' form if it contains a backslash."""
     if len(text) > STRETCH:
         return sliced.enclosed("E" * (text.find("\\") >= 0), [sliced.quoted(text, _in_quotes)], "", "")
     return "E" + _in_quotes(text) if "\\" in text else _in_quotes(text)
@@ -124,7 +124,7 @@ def quote_nullable_any(arg_types: tuple[int, ...], result_type: int) -> Callable
 
 @implements("text_concat", context=True, typed=True)
 def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
-    """The arguments' texts in a row, NULLs left out."""
+    """Concatenate the arguments as text, skipping NULLs."""
     del result_type
     texts = tuple(map(text_of, each(arg_types)))
 
@@ -137,7 +137,7 @@ def concat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
 
 @implements("text_concat_ws", context=True, typed=True)
 def concat_ws(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str | None]:
-    """The arguments' texts with a separator between them, NULLs left out."""
+    """Join the arguments as text with a separator, skipping NULLs."""
     del result_type
     texts = tuple(map(text_of, each(arg_types[1:])))
 
@@ -187,7 +187,7 @@ def text_format(arg_types: tuple[int, ...], result_type: int) -> Callable[..., s
 
 
 def _number(digits: str) -> int:
-    """A position or a width. Raises: 22003."""
+    """Parse an argument position or a width. Raises: 22003."""
     if len(digits) > 9 and (len(sliced.left_stripped(digits, "0")) > 10 or int(digits[-10:]) >= 2**31):
         raise QueryError("number is out of range", "22003")
     return int(digits[-10:])
@@ -276,7 +276,7 @@ _SPACE = re.compile(r"[ \t\n\r\f\v]*+")
 
 @implements("parse_ident")
 def parse_ident(text: str, strict: bool) -> Array:
-    """The parts of a dotted identifier; unquoted ones folded to lower case."""
+    """Split a dotted identifier into its parts, folding unquoted parts to lower case."""
     return Array(_identifier_parts(text, strict=strict))
 
 

@@ -1,7 +1,7 @@
-"""Advisory locks as functions: taken or tried, shared or not, for the session or for its transaction.
+"""Advisory lock functions: blocking or non-blocking, shared or exclusive, session- or transaction-level.
 
-`context.session.advisory` holds them. A row that has to wait is evaluated again, but takes and gives back each lock
-once. Source: PostgreSQL 15, chapter 9.27.10 and src/backend/utils/adt/lockfuncs.c.
+`context.session.advisory` manages the locks. A row that has to wait is re-evaluated, but it still acquires and releases
+each lock only once. Source: PostgreSQL 15, chapter 9.27.10 and src/backend/utils/adt/lockfuncs.c.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _MASK: Final = 0xFFFF_FFFF
 
 
 def _number(parts: tuple[int, ...]) -> tuple[int, int, int]:
-    """classid, objid and objsubid of one bigint, or of two integers: two spaces that do not meet."""
+    """Return (classid, objid, objsubid) for one bigint or two integers. The two key spaces do not overlap."""
     if len(parts) == 1:
         return parts[0] >> 32 & _MASK, parts[0] & _MASK, 1
     return parts[0] & _MASK, parts[1] & _MASK, 2
@@ -45,7 +45,7 @@ def _unlock(*, shared: bool) -> Callable[..., bool]:
 
 
 def _register(name: str, function: Callable[..., object]) -> None:
-    """For one bigint and for two integers."""
+    """Register a function for both key forms: one bigint, and two integers."""
     implements(f"{name}_int8", f"{name}_int4", context=True)(function)
 
 
@@ -58,6 +58,6 @@ for _shared, _mode in ((False, ""), (True, "_shared")):
 
 @implements("pg_advisory_unlock_all", context=True)
 def pg_advisory_unlock_all(context: EvalContext) -> str:
-    """Give back all locks of the session."""
+    """Release all session-level advisory locks."""
     context.session.advisory.release_all()
     return ""

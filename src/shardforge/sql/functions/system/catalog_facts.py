@@ -42,14 +42,14 @@ _OF_COLUMN: Final = {
 
 @implements("pg_indexam_has_property")
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
-    """Whether indexes of a method can do something."""
+    """Whether an index access method has a property."""
     found = _OF_METHOD.get(ascii_lower(abridged(name)))
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
 @implements("pg_index_has_property", context=True)
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
-    """Whether an index can do something."""
+    """Whether an index has a property."""
     index = context.catalog.index_by_id(oid)
     found = _OF_INDEX.get(ascii_lower(abridged(name)))
     return None if found is None or index is None else index.method in found
@@ -57,12 +57,12 @@ def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | N
 
 @implements("pg_index_column_has_property", context=True)
 def pg_index_column_has_property(context: EvalContext, oid: int, column: int, name: str) -> bool | None:
-    """Whether a column of an index is ordered so, or can be used so."""
+    """Whether an index column has a property, such as a sort direction."""
     index = context.catalog.index_by_id(oid)
     if index is None or not 1 <= column <= len(index.columns) + len(index.include):
         return None
     name = ascii_lower(abridged(name))
-    if column > len(index.columns):  # an included one has no order, and can be returned
+    if column > len(index.columns):  # an INCLUDE column is unordered but returnable
         return name == "returnable" if name in _OF_COLUMN else None
     part, ordered = index.columns[column - 1], index.method == "btree"
     orders = {
@@ -81,7 +81,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
 
 @implements("pg_get_catalog_foreign_keys", context=True)
 def catalog_foreign_keys(context: EvalContext) -> Iterator[tuple[int, Array, int, Array, bool, bool]]:
-    """The references between catalog tables: from where, to where, whether by an array, and whether 0 means none."""
+    """Yield the foreign keys between catalog tables: source, target, whether an array, and whether 0 means none."""
     tables = context.catalog.snapshot.virtual
     for key in pgdata.foreign_keys():
         source, target = tables["pg_catalog", key.table], tables["pg_catalog", key.target]
@@ -90,23 +90,23 @@ def catalog_foreign_keys(context: EvalContext) -> Iterator[tuple[int, Array, int
 
 @implements("pg_tablespace_databases", context=True)
 def tablespace_databases(context: EvalContext, oid: int) -> list[int]:
-    """The databases that have objects in a tablespace. All have theirs in the default one."""
+    """The databases that have objects in a tablespace. All objects are in the default tablespace."""
     return [database.id for database in context.catalog.snapshot.databases()] if oid == DEFAULT_TABLESPACE else []
 
 
-# ---------------------------------------------------------------- what can be written through
+# ---------------------------------------------------------------- updatable relations and columns
 
 _UPDATE, _INSERT, _DELETE = 4, 8, 16
 
 
 @implements("pg_relation_is_updatable", context=True)
 def pg_relation_is_updatable(context: EvalContext, oid: int, include_triggers: bool) -> int:
-    """The bits of UPDATE, INSERT and DELETE, for those that the relation takes."""
+    """Return a bitmask of the commands (UPDATE, INSERT, DELETE) that the relation supports."""
     events = context.catalog.writable(oid, 0, include_triggers)
     return sum(bit for letter, bit in (("u", _UPDATE), ("i", _INSERT), ("d", _DELETE)) if letter in events)
 
 
 @implements("pg_column_is_updatable", context=True)
 def pg_column_is_updatable(context: EvalContext, oid: int, column: int, include_triggers: bool) -> bool:
-    """Whether a column can be updated, and its rows be deleted."""
+    """Whether a column can be updated and its relation's rows can be deleted."""
     return column > 0 and {"u", "d"} <= set(context.catalog.writable(oid, column, include_triggers))

@@ -1,6 +1,7 @@
-"""Functions about the catalog's objects: names to oids, definitions, descriptions, visibility, sizes, privileges.
+"""Catalog information functions: name lookup, definitions, descriptions, visibility, sizes and privileges.
 
-`context.catalog` has the answers (`host.CatalogAnswers`), and most functions here only pass their arguments on.
+Most of them only forward their arguments to `context.catalog` (`host.CatalogAnswers`).
+
 Source: PostgreSQL 15, chapter 9.26 of the manual and src/backend/utils/adt/{ruleutils,regproc,acl}.c.
 """
 
@@ -21,7 +22,7 @@ from shardforge.sql.types.values import Array
 
 
 def _forward(method: Callable[[CatalogAnswers], Callable[..., object]], *sources: str) -> None:
-    """Register functions that pass their arguments on to a method of the catalog."""
+    """Register functions that forward their arguments to a catalog method."""
 
     def ask(context: EvalContext, *args: object) -> object:
         return method(context.catalog)(*args)
@@ -39,7 +40,7 @@ _ABSENT = ("42P01", "42704", "42883", "3F000", "42725")
 
 
 def _or_null(method: Callable[[CatalogAnswers], Callable[[str], int]]) -> Callable[[EvalContext, str], int | None]:
-    """A function that looks a name up by a method of the catalog, and returns NULL where that finds nothing."""
+    """Wrap a catalog lookup method so that it returns NULL instead of raising if the name is not found."""
 
     def look_up(context: EvalContext, name: str) -> int | None:
         try:
@@ -65,13 +66,13 @@ implements("to_regcollation", context=True)(_or_null(lambda catalog: catalog.reg
 
 @implements("to_regtypemod", context=True)
 def to_regtypemod(context: EvalContext, name: str) -> int | None:
-    """The modifier in a type's name; -1 for none, and NULL if there is no such type."""
+    """Return the type modifier in a type name: -1 if it has none, or NULL if the type does not exist."""
     return None if to_regtype(context, name) is None else context.catalog.named_type(name).modifier
 
 
 @implements("pg_basetype", context=True)
 def pg_basetype(context: EvalContext, oid: int) -> int | None:
-    """The type below all domains; NULL if there is no such type."""
+    """Return the base type of a domain, through any nesting. NULL if the type does not exist."""
     domain = context.catalog.snapshot.domain_by_id(oid)
     if domain is not None and domain.id == oid:
         return domain.type_oid
@@ -86,7 +87,7 @@ _forward(lambda catalog: catalog.table_is_visible, "pg_table_is_visible")
 
 @implements("pg_type_is_visible", context=True)
 def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name finds this type; a row type is as visible as its relation."""
+    """Whether the unqualified name resolves to this type. A row type is visible if its relation is."""
     if find_type(oid) is not None and oid < ROW_OIDS.start and oid not in pgdata.EXTENSION_OIDS:
         return True
     return context.catalog.type_is_visible(oid)
@@ -98,7 +99,7 @@ implements("pg_conversion_is_visible", "pg_ts_parser_is_visible")(lambda oid: Tr
 
 @implements("pg_opclass_is_visible", "pg_opfamily_is_visible", context=True)
 def class_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name finds this operator class or family. Those of extensions are found under any path."""
+    """Whether the unqualified name resolves to this operator class or family. Those of extensions always do."""
     return oid in pgdata.EXTENSION_OIDS or context.catalog.object_is_visible(oid)
 
 
@@ -108,7 +109,7 @@ _forward(lambda catalog: catalog.object_is_visible, "pg_ts_config_is_visible", "
 
 @implements("pg_ts_template_is_visible", context=True)
 def template_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name finds this template; that of an extension is where its dictionary is."""
+    """Whether the unqualified name resolves to this template. An extension's is visible if its dictionary is."""
     if oid not in TEMPLATES.values():
         return None
     return True if oid != TEMPLATES["unaccent"] else context.catalog.object_is_visible(UNACCENT)
@@ -130,7 +131,7 @@ _forward(lambda catalog: catalog.row_security_active, "row_security_active")
 
 @implements("row_security_active_name", context=True)
 def row_security_active_name(context: EvalContext, name: str) -> bool:
-    """Whether the policies of a table hold for the current user."""
+    """Whether a table's row security policies apply to the current user."""
     return context.catalog.row_security_active(context.catalog.regclass_in(name))
 
 
@@ -148,7 +149,7 @@ def viewdef_wrapped(context: EvalContext, oid: int, columns: int) -> str | None:
 
 @implements("pg_get_statisticsobjdef", context=True)
 def pg_get_statisticsobjdef(context: EvalContext, oid: int) -> str | None:
-    """CREATE STATISTICS as a statement."""
+    """Return the CREATE STATISTICS statement of an extended statistics object."""
     found = context.catalog.get_statisticsdef(oid)
     return None if found is None else found[0]
 
@@ -162,7 +163,7 @@ def pg_get_statisticsobjdef_columns(context: EvalContext, oid: int) -> str | Non
 
 @implements("pg_get_statisticsobjdef_expressions", context=True)
 def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array | None:
-    """The expressions among it."""
+    """The expressions that extended statistics cover."""
     found = context.catalog.get_statisticsdef(oid)
     return Array(found[2]) if found is not None and found[2] else None
 
@@ -179,13 +180,13 @@ _forward(lambda catalog: catalog.partition_tree, "pg_partition_tree")
 
 @implements("pg_partition_root", context=True)
 def pg_partition_root(context: EvalContext, oid: int) -> int | None:
-    """The outermost table or index that a partition is a part of."""
+    """The root table or index of a partition's tree."""
     return next(reversed(list(context.catalog.partition_ancestors(oid))), None)
 
 
 @implements("pg_options_to_table")
 def pg_options_to_table(options: Array) -> Iterator[tuple[str, str | None]]:
-    """The names and values of reloptions and their kin."""
+    """Split reloptions and similar option arrays into names and values."""
     for option in filter(None, options.elements):
         name, equals, value = option.partition("=")
         yield name, value if equals else None
@@ -203,7 +204,7 @@ _forward(lambda catalog: catalog.describe_object, "pg_describe_object")
 
 
 def _size(method: Callable[[Sizes], Callable[[Any], int | None]], *sources: str) -> None:
-    """Register functions that measure the object with an oid or a name."""
+    """Register functions that return the size of an object, given its oid or name."""
 
     def ask(context: EvalContext, which: int | str) -> int | None:
         return method(context.session.instance.sizes(context.catalog.snapshot))(which)
@@ -220,7 +221,7 @@ _size(lambda sizes: sizes.tablespace, "pg_tablespace_size_oid", "pg_tablespace_s
 
 @implements("pg_relation_size", context=True)
 def pg_relation_size_fork(context: EvalContext, oid: int, fork: str) -> int | None:
-    """Only the main fork holds anything."""
+    """Return the size of one fork of a relation. All forks except the main one are empty."""
     if fork == "main":
         return context.session.instance.sizes(context.catalog.snapshot).relation(oid)
     if fork in ("fsm", "vm", "init"):
@@ -259,11 +260,11 @@ for _suffix in ("name_name", "name_attnum", "id_name", "id_attnum"):
 
 @implements("pg_has_role_name", "pg_has_role_id", context=True)
 def pg_has_role(context: EvalContext, role: str | int, text: str) -> bool | None:
-    """Whether the current user is a member of a role, or has its rights."""
+    """Whether the current user is a member of a role, or has its privileges."""
     return context.catalog.has_role(context.settings.user, role, text)
 
 
 @implements(*(f"pg_has_role_{a}_{b}" for a in ("name", "id") for b in ("name", "id")), context=True)
 def pg_has_role_of(context: EvalContext, user: str | int, role: str | int, text: str) -> bool | None:
-    """Whether a role is a member of another, or has its rights."""
+    """Whether a role is a member of another, or has its privileges."""
     return context.catalog.has_role(user, role, text)

@@ -1,4 +1,4 @@
-"""The functions that the dumps of pg_dump 18 call. `ddl.restored_statistics` restores the statistics."""
+"""Functions called by pg_dump 18's dumps to restore statistics. `ddl.restored_statistics` does the work."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def _restoring(arg_types: tuple[int, ...], *, of_column: bool) -> Callable[..., 
 
 @implements("pg_restore_relation_stats", context=True, typed=True)
 def restore_relation_stats(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., bool]:
-    """Set the statistics of a table. The result says whether all values were right."""
+    """Set the statistics of a table. Returns whether all values were valid."""
     return _restoring(arg_types, of_column=False)
 
 
 @implements("pg_restore_attribute_stats", context=True, typed=True)
 def restore_attribute_stats(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., bool]:
-    """Set the statistics of a column. The result says whether all values were right."""
+    """Set the statistics of a column. Returns whether all values were valid."""
     return _restoring(arg_types, of_column=True)

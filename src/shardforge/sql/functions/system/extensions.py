@@ -1,4 +1,4 @@
-"""The functions for the authors of extensions.
+"""Functions for extension authors.
 
 Source: PostgreSQL 15, sections 38.17.3 and 38.17.4.
 """
@@ -15,14 +15,14 @@ from shardforge.sql.functions.registry import implements
 
 @implements("pg_extension_config_dump", context=True)
 def config_dump(context: EvalContext, relation: int, condition: str) -> str:
-    """Let dumps include the rows of a member table that meet a WHERE clause, or the position of a sequence."""
+    """Mark a member table's rows that satisfy a WHERE clause, or a sequence's position, to be included in dumps."""
     wait_here(context.session.include_in_dumps(relation, condition))
     return ""
 
 
 @implements("pg_extension_update_paths", context=True)
 def update_paths(context: EvalContext, name: str) -> Iterator[tuple[str, str, str | None]]:
-    """Each pair of an extension's versions, with the way that an update would take."""
+    """Yield each pair of an extension's versions, with the update path between them."""
     node = context.session.virtual_context()
     package = wait_here(Folder(node.live.now).package(name))
     for source in package.versions:

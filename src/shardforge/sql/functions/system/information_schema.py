@@ -1,6 +1,6 @@
-"""The functions of `information_schema`, by which drivers read keys and the lengths of types.
+"""Helper functions of `information_schema`, which drivers use to read keys and type lengths.
 
-varchartypmodin and similar functions, which convert such a length to a typmod, are here too.
+This module also has varchartypmodin and similar functions, which convert such a length to a typmod.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """
@@ -27,13 +27,13 @@ _LENGTHS: Final = {1042: 4, 1043: 4, 1560: 0, 1562: 0}
 
 @implements("_pg_expandarray")
 def expand_array(array: Array) -> Iterator[tuple[Any, int]]:
-    """The elements of an array, each with its number from 1."""
+    """Yield the elements of an array with their 1-based positions."""
     return ((value, number) for number, value in enumerate(array.elements, start=1))
 
 
 @implements("_pg_index_position", context=True)
 def index_position(context: EvalContext, oid: int, attnum: int) -> int | None:
-    """The place of a table's column in an index."""
+    """The position of a table column in an index."""
     index = context.catalog.index_by_id(oid)
     columns = [] if index is None else [*(part.column_id for part in index.columns), *index.include]
     return columns.index(attnum) + 1 if attnum in columns else None
@@ -45,14 +45,14 @@ def _field(row: Any, name: str) -> Any:
 
 @implements("_pg_truetypid")
 def true_type(attribute: Any, of: Any) -> int:
-    """The type of a column, of a domain that below it."""
+    """The type of a column, or the base type if that is a domain."""
     found: int = _field(of, "typbasetype") if _field(of, "typtype") == "d" else _field(attribute, "atttypid")
     return found
 
 
 @implements("_pg_truetypmod")
 def true_typmod(attribute: Any, of: Any) -> int:
-    """The typmod of a column, of a domain that below it."""
+    """The typmod of a column, or the domain's typmod if its type is a domain."""
     found: int = _field(of, "typtypmod") if _field(of, "typtype") == "d" else _field(attribute, "atttypmod")
     return found
 
@@ -65,7 +65,7 @@ def char_max_length(oid: int, typmod: int) -> int | None:
 
 @implements("_pg_char_octet_length")
 def char_octet_length(oid: int, typmod: int) -> int | None:
-    """The greatest number of bytes of a string."""
+    """The maximum length of a string in bytes."""
     if oid not in (25, 1042, 1043):
         return None
     return 2**30 if typmod == -1 else (char_max_length(oid, typmod) or 0) * 4
@@ -73,7 +73,7 @@ def char_octet_length(oid: int, typmod: int) -> int | None:
 
 @implements("_pg_numeric_precision")
 def numeric_precision(oid: int, typmod: int) -> int | None:
-    """Digits of a number, binary ones but for numeric."""
+    """The precision of a number type: in decimal digits for numeric, and in bits for the others."""
     if oid == _NUMERIC:
         return None if typmod == -1 else (typmod - 4) >> 16 & 65535
     return _BITS.get(oid)
@@ -81,13 +81,13 @@ def numeric_precision(oid: int, typmod: int) -> int | None:
 
 @implements("_pg_numeric_precision_radix")
 def numeric_precision_radix(oid: int, typmod: int) -> int | None:
-    """The base of those digits."""
+    """The radix in which a type's precision is expressed."""
     return 10 if oid == _NUMERIC else 2 if oid in _BITS else None
 
 
 @implements("_pg_numeric_scale")
 def numeric_scale(oid: int, typmod: int) -> int | None:
-    """Digits behind the point."""
+    """The number of digits after the decimal point."""
     if oid == _NUMERIC:
         return None if typmod == -1 else typmod - 4 & 65535
     return 0 if oid in (20, 21, 23) else None
@@ -95,7 +95,7 @@ def numeric_scale(oid: int, typmod: int) -> int | None:
 
 @implements("_pg_datetime_precision")
 def datetime_precision(oid: int, typmod: int) -> int | None:
-    """Digits of the seconds behind the point."""
+    """The number of fractional digits of the seconds."""
     if oid == _DATE:
         return 0
     if oid == _INTERVAL:

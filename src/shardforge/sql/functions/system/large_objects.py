@@ -1,6 +1,8 @@
-"""Large objects as functions: lo_create, lo_open, loread and their kin. `context.session.large_objects` does the work.
+"""Large object functions, such as lo_create, lo_open and loread.
 
-All of them wait for storage, and so may stand where a function can wait (`waiting`).
+They delegate to `context.session.large_objects`. All of them wait for storage, so they can be called only where a
+function is allowed to wait (`waiting`).
+
 Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c.
 """
 
@@ -19,7 +21,7 @@ _INT4_MAX: Final = 2**31 - 1
 
 
 def _forward(method: Callable[[LargeObjects], Callable[..., Awaitable[object]]], *sources: str) -> None:
-    """Register functions that pass their arguments on to a method of the session's large objects."""
+    """Register functions that forward their arguments to a method of the session's large objects."""
 
     def call(context: EvalContext, *args: object) -> object:
         return wait_here(method(context.session.large_objects)(*args))
@@ -50,7 +52,7 @@ def has_largeobject_privilege(context: EvalContext, *args: Any) -> bool | None:
 
 @implements("be_lo_creat", context=True)
 def lo_creat(context: EvalContext, mode: int) -> int:
-    """A new object; the mode means nothing any more."""
+    """Create a large object. `mode` is obsolete and ignored."""
     return wait_here(context.session.large_objects.create(0))
 
 
@@ -74,5 +76,5 @@ def lo_tell(context: EvalContext, number: int) -> int:
 
 @implements("be_lo_import", "be_lo_import_with_oid", "be_lo_export", context=True)
 def lo_import(context: EvalContext, *args: Any) -> int:
-    """Files of the server."""
-    raise unsupported("reading and writing files of the server", hint="Use psql's \\lo_import and \\lo_export.")
+    """Reject lo_import and lo_export, because access to the server's files is not supported."""
+    raise unsupported("reading and writing files on the server", hint="Use psql's \\lo_import and \\lo_export.")

@@ -27,13 +27,16 @@ implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - othe
 
 @implements("pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn", context=True)
 def current_position(context: EvalContext) -> int:
-    """A position behind every commit so far. Positions are the timestamps of commits."""
+    """Return an LSN that is greater than that of every commit so far. LSNs are commit timestamps."""
     return context.session.unique_us() + UNIX_EPOCH_TO_2000_US
 
 
 @implements("pg_control_checkpoint", context=True)
 def last_checkpoint(context: EvalContext) -> Record:
-    """The present, because no log of the whole cluster is ever replayed. The fields on PostgreSQL's files are NULL."""
+    """Report a checkpoint at the current LSN, because there is no cluster-wide log to replay.
+
+    Fields that describe PostgreSQL's files are NULL.
+    """
     (proc,), position = pgdata.procs_named("pg_control_checkpoint"), current_position(context)
     known = {"checkpoint_lsn": position, "redo_lsn": position, "checkpoint_time": context.statement_us}
     known |= {"timeline_id": 1, "prev_timeline_id": 1}
@@ -42,7 +45,7 @@ def last_checkpoint(context: EvalContext) -> Record:
 
 @implements("pg_control_system", context=True)
 def control_system(context: EvalContext) -> Record:
-    """The cluster's identifier, with the versions of the control file and of the catalog that PostgreSQL 15 has."""
+    """Return the cluster's identifier, with PostgreSQL 15's control file and catalog version numbers."""
     (proc,) = pgdata.procs_named("pg_control_system")
     identifier = wait_here(context.session.system_identifier())
     started = context.session.instance.started_us - UNIX_EPOCH_TO_2000_US
@@ -54,7 +57,7 @@ implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  #
 
 @implements("pg_is_wal_replay_paused", context=True)
 def is_replay_paused(context: EvalContext) -> bool:
-    """False, because nobody can stop a replica from applying its log. Raises: 55000 outside recovery."""
+    """Return False, because a replica's log replay cannot be paused. Raises: 55000 outside recovery."""
     if not context.session.in_recovery:
         hint = "Recovery control functions can only be executed during recovery."
         raise QueryError("recovery is not in progress", "55000", hint=hint)
@@ -63,12 +66,12 @@ def is_replay_paused(context: EvalContext) -> bool:
 
 @implements("pg_get_wal_replay_pause_state", context=True)
 def replay_pause_state(context: EvalContext) -> str:
-    """The same in words."""
+    """Return the result of `is_replay_paused` as text."""
     return "paused" if is_replay_paused(context) else "not paused"
 
 
 def _lsn(number: Decimal, verb: str) -> int:
-    """Raises: 0A000 for NaN, 22023."""
+    """Round a number to an LSN. Raises: 0A000 for NaN, 22023 if it is out of range."""
     if number.is_nan():
         raise QueryError(f"cannot {verb} pg_lsn", "0A000")
     whole = number.to_integral_value(ROUND_HALF_UP)

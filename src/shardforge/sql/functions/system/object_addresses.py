@@ -1,6 +1,7 @@
-"""pg_get_object_address: the numbers by which pg_depend and pg_description name an object.
+"""pg_get_object_address, which returns the IDs that identify an object in pg_depend and pg_description.
 
-It asks the tables of pg_catalog, so its answers agree with what a client finds there.
+It queries the tables of pg_catalog, so its results agree with what a client finds there.
+
 Source: PostgreSQL 15, section 9.26.5.
 """
 
@@ -19,7 +20,7 @@ from shardforge.sql.types.registry import input_function
 from shardforge.sql.types.values import Array
 
 type Address = tuple[str, int, int]
-"""The object's table of pg_catalog, its oid, and the number of a column."""
+"""The object's pg_catalog table, its oid, and a column number."""
 
 _WITHOUT_SCHEMA: Final = {
     "access method": ("pg_am", "amname"),
@@ -72,13 +73,13 @@ _UNSUPPORTED: Final = (
 )
 _SQLSTATES: Final = {"database": "3D000", "schema": "3F000"}
 _FOR_ALL_ROLES: Final = {"pg_authid": "pg_roles", "pg_largeobject": "pg_largeobject_metadata"}
-"""Who may not read these tables finds their oids in the others."""
+"""Substitutes with the same oids that every role can read, for tables with restricted access."""
 _DEFAULTS_FOR: Final = {"r": "tables", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
 
 
 @implements("pg_get_object_address", context=True)
 def pg_get_object_address(context: EvalContext, kind: str, names: Array, args: Array) -> tuple[int, int, int]:
-    """The class, the oid and the column of an object. Raises: 22023, and the error for a missing one of its kind."""
+    """Return an object's class, oid and column. Raises: 22023, or the not-found error for its kind."""
     if kind in _UNSUPPORTED:
         raise QueryError(f'unsupported object type "{kind}"', "22023")
     if None in names.elements or None in args.elements:
@@ -217,7 +218,7 @@ class _Finder:
         return self._row(f"pg_{prefix}", described, **{prefix + name: value for name, value in wanted.items()})
 
     def _between_two(self, kind: str, names: Sequence[str], args: Sequence[str]) -> Address:
-        """An object that belongs to what the names mean, and to what the one argument means."""
+        """Resolve an object that is identified by two others: one given in `names`, and one as the only argument."""
         find = {
             "cast": self._cast,
             "default acl": self._default_privileges,

@@ -1,4 +1,4 @@
-"""Functions that cancel, end or examine other sessions, at whichever node they are.
+"""Functions that cancel, terminate or inspect other sessions on any node.
 
 Source: PostgreSQL 15, src/backend/storage/ipc/signalfuncs.c and src/backend/utils/adt/lockfuncs.c.
 """
@@ -19,7 +19,7 @@ _SIGNAL_BACKEND: Final = 4200
 
 
 def check_may_interrupt(access: Access | None, user: str, *, terminate: bool) -> None:
-    """Raises: 42501 unless the current role may end a session of `user`, or cancel its statement."""
+    """Check that the current role may terminate or cancel a session of `user`. Raises: 42501."""
     if access is None:
         return
     verb, done, what = ("terminate", "terminated", "process") if terminate else ("cancel", "canceled", "query")
@@ -33,7 +33,7 @@ def check_may_interrupt(access: Access | None, user: str, *, terminate: bool) ->
 
 
 def _interruptible(session: FunctionHost, pid: int, *, terminate: bool) -> tuple[str, int] | None:
-    """The identity of a session that may be interrupted; None, with a warning, if there is none. Raises: 42501."""
+    """Return a session's identity after checking permission, or warn and return None if absent. Raises: 42501."""
     other = wait_here(session.backends.identify(pid))
     if other is None:
         session.notice("WARNING", "01000", f"PID {pid} is not a PostgreSQL backend process")
@@ -54,14 +54,14 @@ def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
 
 @implements("pg_terminate_backend", context=True)
 def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> bool:
-    """End a session. With a timeout, wait for its end, and return whether that has come in time."""
+    """Terminate a session. With a timeout, wait for it to exit, and return whether it did so in time."""
     if timeout_ms < 0:
         raise QueryError('"timeout" must not be negative', "22003")
     session = context.session
     other = _interruptible(session, pid, terminate=True)
     if other is None or not wait_here(session.backends.interrupt(pid, other, terminate=True)):
         return False
-    if pid == session.process_id:  # the statement might never wait again, and would succeed
+    if pid == session.process_id:  # raise now, or the statement could succeed without ever waiting again
         raise QueryError("terminating connection due to administrator command", "57P01")
     if not timeout_ms or wait_here(session.backends.has_ended(pid, timeout_ms / 1000)):
         return True
@@ -72,7 +72,7 @@ def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> boo
 
 @implements("pg_blocking_pids", context=True)
 def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
-    """The sessions that one waits for."""
+    """The sessions that block a given session."""
     return Array(wait_here(context.session.backends.blocking(pid)))
 
 
@@ -84,5 +84,5 @@ def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
 
 @implements("pg_isolation_test_session_is_blocked", context=True)
 def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others: Array) -> bool:
-    """Whether a session waits for one of others."""
+    """Whether a session is blocked by any of the given sessions."""
     return not set(wait_here(context.session.backends.blocking(pid))).isdisjoint(others.elements)

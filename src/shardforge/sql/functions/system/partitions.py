@@ -1,4 +1,4 @@
-"""satisfies_hash_partition: whether the values of a key belong into a partition by hash."""
+"""satisfies_hash_partition, which tests whether key values belong to a given hash partition."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from shardforge.sql.types.registry import format_type
 
 
 def hash_collation(table: Table, part: PartitionColumn) -> str:
-    """The collation under which the function of a key's operator class runs; "" for the default."""
+    """The collation used for the hash function of a key column's operator class, or "" for the default."""
     found = part.collation or (column_of(table, part.column_id).collation if part.column_id else "")
     return "" if found == "default" else found
 
 
 @implements("satisfies_hash_partition", context=True, typed=True)
 def satisfies_hash_partition(arg_types: tuple[int, ...], result_type: int) -> Function:
-    """It is never NULL, because a CHECK would take that for true."""
+    """Build the test. It never returns NULL, because a CHECK constraint would treat NULL as true."""
 
     def call(context: EvalContext, oid: int | None, modulus: int | None, remainder: int | None, *values: Any) -> bool:
         if oid is None or modulus is None or remainder is None:

@@ -1,6 +1,8 @@
-"""Access lists as text: what an owner and everybody may do by default, and the parts of a list.
+"""Access control lists in text form: the default privileges of the owner and PUBLIC, and aclexplode.
 
-An item reads `grantee=privileges/grantor`; the grantee is empty for PUBLIC, and a `*` follows what may be granted on.
+An item has the form `grantee=privileges/grantor`. The grantee is empty for PUBLIC, and a `*` marks a privilege held
+with the grant option.
+
 Source: PostgreSQL 15, src/backend/utils/adt/acl.c.
 """
 
@@ -34,7 +36,7 @@ def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
 
 @implements("aclexplode", context=True)
 def aclexplode(context: EvalContext, items: Array) -> Iterator[tuple[int, int, str, bool]]:
-    """One row for each privilege: grantor, grantee, its name, and whether it may be granted on."""
+    """Yield one row per privilege: grantor, grantee, privilege name, and whether it has the grant option."""
     for item in items.elements:
         parts = _ITEM.fullmatch(item)
         if parts is None:

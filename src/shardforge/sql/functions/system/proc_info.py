@@ -1,4 +1,4 @@
-"""pg_get_functiondef and similar functions, which spell a routine as CREATE FUNCTION would.
+"""pg_get_functiondef and similar functions, which print a routine in CREATE FUNCTION syntax.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (print_function_arguments, pg_get_functiondef).
 """
@@ -43,7 +43,7 @@ def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
         shown.append(text)
     if ordered_from < 0:
         return ", ".join(shown)
-    # A variadic argument stands for the direct and the ordered ones.
+    # A variadic argument is listed as both a direct and an ordered argument.
     direct, ordered = shown[:ordered_from], shown[ordered_from:] or shown[-1:]
     return f"{', '.join(direct)} ORDER BY {', '.join(ordered)}".lstrip()
 
@@ -104,13 +104,13 @@ def pg_get_functiondef(context: EvalContext, oid: int) -> str | None:
 
 @implements("pg_get_function_sqlbody", context=True)
 def pg_get_function_sqlbody(context: EvalContext, oid: int) -> str | None:
-    """The body of a function that is written as SQL's standard has it."""
+    """The body of a function that is defined with an SQL-standard body."""
     return context.catalog.standard_body(oid)
 
 
 @implements("pg_function_is_visible", context=True)
 def pg_function_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name, with the types of the arguments, finds this function."""
+    """Whether the unqualified name and the argument types resolve to this function."""
     if pgdata.proc_by_oid(oid) is not None:
         return True
     return context.catalog.routine_is_visible(oid)

@@ -18,21 +18,21 @@ _NAME_AND_POSITION = oids.NAME, oids.PG_LSN
 
 @implements("pg_create_logical_replication_slot", context=True)
 def create_slot(context: EvalContext, name: str, plugin: str, temporary: bool, two_phase: bool) -> Record:
-    """The new slot's name and position. No transaction is ever prepared, so `two_phase` changes nothing."""
+    """Create a slot and return its name and LSN. `two_phase` is ignored, as transactions are never prepared."""
     position = wait_here(context.session.slots.create(name, plugin, temporary=temporary))
     return Record((name, position), _NAME_AND_POSITION)
 
 
 @implements("pg_drop_replication_slot", context=True)
 def drop_slot(context: EvalContext, name: str) -> str:
-    """Drop a slot that no other session has."""
+    """Drop a slot that is not in use by another session."""
     wait_here(context.session.slots.drop(name))
     return ""
 
 
 @implements("pg_replication_slot_advance", context=True)
 def advance_slot(context: EvalContext, name: str, position: int) -> Record:
-    """Move a slot on, at most to the present."""
+    """Advance a slot, at most to the current LSN."""
     return Record((name, wait_here(context.session.slots.advance(name, position))), _NAME_AND_POSITION)
 
 
@@ -52,7 +52,7 @@ def _changes(
 
 
 def _named(options: Array) -> dict[str, str]:
-    """Names and values in turn, as a mapping. Raises: 0A000 and 42601, as PostgreSQL does."""
+    """Convert alternating names and values to a mapping. Raises: 0A000 and 42601, as PostgreSQL does."""
     if len(options.dims) > 1:
         raise QueryError("array must be one-dimensional", "0A000")
     if None in each(options.elements):
@@ -74,12 +74,12 @@ implements("pg_logical_slot_get_binary_changes", context=True)(partial(_changes,
 def emit_message(
     context: EvalContext, transactional: bool, prefix: str, content: str | bytes, flush: bool = False
 ) -> int:
-    """Write a message for the database's slots. It is as durable as a commit, so `flush` changes nothing."""
+    """Emit a message to the database's slots. It is as durable as a commit, so `flush` is ignored."""
     data = sliced.encoded(content) if isinstance(content, str) else content
     return wait_here(context.session.replication_functions.emit(prefix, data, transactional=transactional))
 
 
 @implements("pg_export_snapshot", context=True)
 def export_snapshot(context: EvalContext) -> str:
-    """The identifier under which others can take the statement's snapshot until this transaction ends."""
+    """Export the statement's snapshot. Other sessions can import the returned ID until this transaction ends."""
     return wait_here(context.session.export_snapshot())

@@ -1,4 +1,4 @@
-"""The functions that use sequences, and those that tell their positions and definitions.
+"""Functions that advance or set sequences, or report their positions and definitions.
 
 Source: PostgreSQL 15, src/backend/commands/sequence.c.
 """
@@ -14,7 +14,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
 
 _NULL_WITHOUT_RIGHTS_SINCE: Final = 18
-"""Earlier versions of PostgreSQL refuse pg_sequence_last_value to a role that may not see the value."""
+"""Earlier PostgreSQL versions raise an error in pg_sequence_last_value if the role lacks the privilege."""
 _PARAMETER_TYPES: Final = (oids.INT8, oids.INT8, oids.INT8, oids.INT8, oids.BOOL, oids.INT8, oids.OID)
 
 
@@ -33,7 +33,7 @@ def setval(context: EvalContext, oid: int, value: int, called: bool = True) -> i
 
 @implements("currval_oid", context=True)
 def currval(context: EvalContext, oid: int) -> int:
-    """The value that the session last got of a sequence."""
+    """The value that this session most recently obtained from a sequence."""
     return context.catalog.currval(oid)
 
 
@@ -45,7 +45,7 @@ def lastval(context: EvalContext) -> int:
 
 @implements("pg_sequence_last_value", context=True)
 def last_value(context: EvalContext, oid: int) -> int | None:
-    """The value that any session last got of a sequence, or NULL if none was given since it was set."""
+    """The last value that any session obtained from a sequence, or NULL if there was none since it was set."""
     refuses = context.catalog.snapshot.database.postgresql_version < _NULL_WITHOUT_RIGHTS_SINCE
     sequence = context.catalog.sequence(oid, "Ur" if refuses else "")
     position = readable_positions(context.session.virtual_context(), [sequence], "Ur").get(oid)
@@ -54,7 +54,7 @@ def last_value(context: EvalContext, oid: int) -> int | None:
 
 @implements("pg_get_sequence_data", context=True)
 def sequence_data(context: EvalContext, oid: int) -> Record:
-    """The position of a sequence; NULLs if it is none, or the user may not read it."""
+    """The position of a sequence, or NULLs if the oid is not a sequence or the user may not read it."""
     sequence = context.catalog.snapshot.sequence_by_id(oid)
     position = readable_positions(context.session.virtual_context(), [sequence] if sequence else [], "r").get(oid)
     return Record((None, None) if position is None else (position.last, position.called), (oids.INT8, oids.BOOL))

@@ -1,4 +1,4 @@
-"""Functions about the session and the server: settings, names, encodings, and what is constant here.
+"""Functions that report on the session and the server: settings, names, encodings and fixed values.
 
 Source: PostgreSQL 15, chapters 9.26 and 9.27 of the manual.
 """
@@ -28,10 +28,10 @@ def _fact(source: str, answer: Callable[[EvalContext], object]) -> None:
 
 @implements("currtid_byrelname", context=True)
 def current_key(context: EvalContext, cursor: object, table: int, place: int | None = None, name: str = "") -> object:
-    """A part of the key of the row that a cursor stands on: see `bind.dml.current_of`. Raises: 34000, 24000."""
+    """Return one key column of a cursor's current row (see `bind.dml.current_of`). Raises: 34000, 24000."""
     if place is None:
         raise unsupported("currtid2")
-    return context.session.key_at_cursor(str(cursor), table, place, name)  # a variable of any type may name it
+    return context.session.key_at_cursor(str(cursor), table, place, name)  # the name may be a variable of any type
 
 
 @implements("PG_char_to_encoding")
@@ -62,13 +62,13 @@ def current_setting(context: EvalContext, name: str) -> str:
 
 @implements("show_config_by_name_missing_ok", context=True)
 def current_setting_missing_ok(context: EvalContext, name: str, missing_ok: bool) -> str | None:
-    """SHOW as a function; NULL for an unknown name when allowed."""
+    """SHOW as a function. With `missing_ok`, an unknown name returns NULL."""
     return context.settings.get(name) if missing_ok else context.settings.show(name)
 
 
 @implements("set_config_by_name", context=True)
 def set_config(context: EvalContext, name: str | None, value: str | None, local: bool | None) -> str:
-    """SET as a function; the new value."""
+    """SET as a function. Returns the new value."""
     if name is None:
         raise QueryError("SET requires parameter name", "22004")
     if value is None:
@@ -89,18 +89,18 @@ def settings_flags(context: EvalContext, name: str) -> Array | None:
 
 @implements("pg_reload_conf", context=True)
 def pg_reload_conf(context: EvalContext) -> bool:
-    """Have every node read its configuration and its certificates again; whether all could."""
+    """Make every node reload its configuration and certificates. Returns whether all of them succeeded."""
     check_call("pg_reload_conf", context.session.access)
     return wait_here(context.session.backends.reload())
 
 
 @implements("pgsql_version", context=True)
 def version(context: EvalContext) -> str:
-    """The version that clients read: PostgreSQL's number first."""
+    """The version string for clients, which starts with the PostgreSQL version number."""
     return f"PostgreSQL {context.settings.show('server_version')}"
 
 
-# ---------------------------------------------------------------- who and where
+# ---------------------------------------------------------------- user, connection and schemas
 
 
 def _living(role: str) -> str:
@@ -176,13 +176,13 @@ def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
 
 @implements("pg_notification_queue_usage", context=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
-    """The fill level of the fullest inbox, from 0 to 1."""
+    """The usage of the fullest notification inbox, from 0 to 1."""
     return wait_here(context.session.backends.inbox_usage())
 
 
 @implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
-    """The moment that a standby cluster has, or the time of a follower's reads; NULL elsewhere."""
+    """The timestamp up to which a standby cluster has replayed, or a follower's read timestamp. Otherwise NULL."""
     instance = context.session.instance
     follower, replayed = instance.stale_store, instance.replayed_us
     if follower is not None:
@@ -192,7 +192,7 @@ def last_replayed(context: EvalContext) -> int | None:
     return time_us - UNIX_EPOCH_TO_2000_US if time_us else None
 
 
-# ---------------------------------------------------------------- what is constant here
+# ---------------------------------------------------------------- constants and simple session facts
 
 implements("pg_jit_available")(lambda: False)
 _fact("pg_is_in_recovery", lambda context: context.session.in_recovery)

@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from shardforge.sql.types.values import Interval
 
 SLEEP_SECONDS_MAX: Final = 600.0
-"""At a time: a longer sleep is several."""
+"""The maximum length of a single sleep. A longer one is split into several."""
 
 
 @implements("pg_sleep", context=True)
 def pg_sleep(context: EvalContext, seconds: float) -> str:
-    """Return after so many seconds; at once for what is not above zero."""
+    """Sleep for `seconds`. Returns immediately unless it is positive."""
     wait_here(_sleep(context, seconds))
     return ""
 
@@ -33,7 +33,7 @@ async def _sleep(context: EvalContext, seconds: float) -> None:
 
 @implements("pg_sleep_for(interval)", context=True)
 def pg_sleep_for(context: EvalContext, span: Interval) -> str:
-    """Return after an interval, by the calendar from now on."""
+    """Sleep until the current time plus an interval, added by calendar rules."""
     from shardforge.sql.functions.datetime.arithmetic import timestamptz_pl_interval
 
     return pg_sleep_until(context, timestamptz_pl_interval(context, context.clock_us(), span))
@@ -41,5 +41,5 @@ def pg_sleep_for(context: EvalContext, span: Interval) -> str:
 
 @implements("pg_sleep_until(timestamp with time zone)", context=True)
 def pg_sleep_until(context: EvalContext, until: int) -> str:
-    """Return at a moment."""
+    """Sleep until a timestamp."""
     return pg_sleep(context, (until - context.clock_us()) / 1e6)

@@ -1,4 +1,4 @@
-"""Functions that read and reset the counters of the whole cluster, and that list its files.
+"""Functions that read and reset cluster-wide statistics counters, and that list the cluster's files.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{pgstatfuncs,genfile}.c.
 """
@@ -18,11 +18,11 @@ from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 
 _SHARED_VIEWS: Final = ("archiver", "bgwriter", "checkpointer", "io", "recovery_prefetch", "slru", "wal")
 
-# ---------------------------------------------------------------- what was done with a table
+# ---------------------------------------------------------------- per-table counters
 
 
 def _usage(place: int, *names: str) -> None:
-    """Register functions that return one counter of a table or an index, by its place in `Counts.values`."""
+    """Register functions that return one counter of a table or index, given its position in `Counts.values`."""
 
     def ask(context: EvalContext, oid: int) -> int:
         return context.session.statistics.relation(context.catalog.snapshot, oid, context.statement_us)[place]
@@ -79,7 +79,7 @@ implements(
 
 @implements("pg_stat_clear_snapshot", "pg_stat_force_next_flush", context=True)
 def look_again(context: EvalContext) -> str:
-    """Have the statement read the counters anew. Nothing has to be flushed, because readers ask each process."""
+    """Discard the statement's cached counters. No flush is needed, because readers query every process."""
     context.session.statistics.forget()
     return ""
 
@@ -110,7 +110,7 @@ def reset_relation(context: EvalContext, oid: int) -> str:
 
 @implements("pg_stat_reset_shared", context=True)
 def reset_shared(context: EvalContext, target: str | None) -> str:
-    """Reset one view of the whole cluster, or all of them. Raises: 42501, 22023, 55000."""
+    """Reset one cluster-wide statistics view, or all of them. Raises: 42501, 22023, 55000."""
     check_call("pg_stat_reset_shared", context.session.access)
     if target is not None and target not in _SHARED_VIEWS:
         hint = 'Target must be "archiver", "bgwriter", "recovery_prefetch", or "wal".'
@@ -144,7 +144,7 @@ def temporary_files(context: EvalContext, tablespace: int = DEFAULT_TABLESPACE) 
 
 @implements("pg_ls_archive_statusdir", context=True)
 def archive_status(context: EvalContext) -> list[tuple[str, int, int]]:
-    """No segment ever waits to be archived."""
+    """Return no rows, because no log segment is ever pending archival."""
     check_call("pg_ls_archive_statusdir", context.session.access)
     return []
 
@@ -157,6 +157,6 @@ def current_logfile(context: EvalContext, destination: str | None = None) -> Non
 
 @implements("pg_stat_file", "pg_stat_file_1arg", context=True)
 def stat_file(context: EvalContext, path: str, missing_ok: bool = False) -> NoReturn:
-    """Raises: 42501, 0A000. Only a call is refused, because pgAdmin passes it the NULL of pg_current_logfile."""
+    """Raises: 42501, 0A000. It fails only when called, because pgAdmin passes it pg_current_logfile's NULL."""
     check_call("pg_stat_file", context.session.access)
     raise unsupported("access to a node's files")

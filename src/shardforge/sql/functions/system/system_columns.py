@@ -1,4 +1,6 @@
-"""Transactions' numbers, and comparisons of what system columns hold.
+"""Functions for transaction IDs, and comparisons of the system column types xid and tid.
+
+A transaction number is the full 64-bit ID (xid8), and an xid is its low 32 bits.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{xid8funcs,tid,xid}.c.
 """
@@ -22,13 +24,13 @@ def xid_of(number: int) -> int:
 
 @implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
-    """The number of the transaction that the statement is in. As in PostgreSQL, it is allocated at its first use."""
+    """Return the current transaction's ID. As in PostgreSQL, it is allocated on first use."""
     return context.session.numbers.own()
 
 
 @implements("pg_current_xact_id_if_assigned", context=True)
 def current_transaction_if_assigned(context: EvalContext) -> int | None:
-    """The transaction's number if it has written, locked a row or been asked for its number; else NULL."""
+    """Return the transaction's ID if it has written, locked a row or already has an ID, and otherwise NULL."""
     transaction = context.session.open_transaction
     if transaction is None or not (transaction.number or transaction.has_written or transaction.row_locks.holds_any):
         return None
@@ -37,13 +39,13 @@ def current_transaction_if_assigned(context: EvalContext) -> int | None:
 
 @implements("pg_current_snapshot", context=True)
 def current_snapshot(context: EvalContext) -> str:
-    """The numbers whose transactions had ended when the statement took its snapshot."""
+    """Return the statement's snapshot, which identifies the transactions that had ended when it was taken."""
     return context.session.numbers.snapshot()
 
 
 @implements("pg_xact_status", context=True)
 def transaction_status(context: EvalContext, number: int) -> str | None:
-    """What has become of a transaction; NULL if that is not known any more. Raises: 22023."""
+    """Return a transaction's status, or NULL if that is no longer known. Raises: 22023."""
     number %= 2**64  # the older function takes a bigint
     if xid_of(number) < LEAST:
         return Status.COMMITTED.value if xid_of(number) else None
@@ -55,7 +57,7 @@ def transaction_status(context: EvalContext, number: int) -> str | None:
 
 @implements("xid_age", context=True)
 def age(context: EvalContext, xid: int) -> int:
-    """How many numbers were given since an xid. The catalog's xids are 0, and their age must alarm no monitor."""
+    """Count the IDs assigned since an xid. Catalog rows have xid 0, whose age is 0 so as not to alert monitors."""
     if xid < LEAST:
         return 2**31 - 1 if xid else 0
     newest = context.session.numbers.newest()
@@ -63,13 +65,13 @@ def age(context: EvalContext, xid: int) -> int:
 
 
 def _check_bound(low: Tid, high: Tid) -> None:
-    """Raises: 0A000 if a row's ctid is to be below a value that was not read from a row.
+    """Reject comparing a row's ctid against an upper bound that was not read from a row. Raises: 0A000.
 
-    Tools that copy a table by ranges of blocks take the last block from the table's size. Rows lie beyond that block
-    here, and would be missed. A lower bound alone, as in paging by `ctid > $1 ORDER BY ctid`, leaves no row out.
+    Tools that copy a table in block ranges derive the last block from the table's size. Here, rows have ctids beyond
+    that block and would be missed. A lower bound alone, as in paging with `ctid > $1 ORDER BY ctid`, misses no rows.
     """
     if low.key is not None and high.key is None:
-        hint = "A ctid is not a place in a file here. Divide the table by its primary key instead."
+        hint = "In ShardForge, a ctid is not a physical location. Split the table by primary key ranges instead."
         raise unsupported("a range of ctid with an upper bound", hint=hint)
 
 

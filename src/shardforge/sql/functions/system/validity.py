@@ -1,4 +1,4 @@
-"""Functions that tell whether input would be accepted, instead of raising its error.
+"""Functions that test whether input is valid for a type, instead of raising an error.
 
 Source: PostgreSQL 18, sections 9.16 and 9.27.7.
 """
@@ -17,24 +17,24 @@ from shardforge.sql.types.values import Record
 
 BROKEN_DOMAIN: Final = ("23502", "23514")
 _BAD_INPUT: Final = ("22", "3F000", "426", "427", "42883", "42P01", "54000", *BROKEN_DOMAIN)
-"""Beginnings of SQLSTATEs. Those of class 42 come from types such as jsonpath and regclass."""
+"""SQLSTATE prefixes that indicate bad input. Those in class 42 come from types such as jsonpath and regclass."""
 _ERROR_FIELDS: Final = ("message", "detail", "hint", "sql_error_code")
 
 
 def is_bad_input(error: QueryError) -> bool:
-    """Whether an error is the value's fault. A timeout is not, for example."""
+    """Whether an error was caused by the input value, as opposed to a timeout, for example."""
     return error.sqlstate.startswith(_BAD_INPUT)
 
 
 @implements("pg_input_is_valid", context=True)
 def pg_input_is_valid(context: EvalContext, text: str, type_name: str) -> bool:
-    """Whether a text is a value of the type."""
+    """Whether a text is valid input for the type."""
     return context.catalog.named_type(type_name).refusal(context, text) is None
 
 
 @implements("pg_input_error_info", context=True)
 def pg_input_error_info(context: EvalContext, text: str, type_name: str) -> Record:
-    """The error that reading the text would raise; all fields are NULL if there is none."""
+    """Return the error that parsing the text would raise. All fields are NULL if it is valid."""
     error = context.catalog.named_type(type_name).refusal(context, text)
     fields = (None,) * 4 if error is None else (error.message, error.detail or None, error.hint or None, error.sqlstate)
     return Record(fields, (oids.TEXT,) * 4, _ERROR_FIELDS)

@@ -1,4 +1,4 @@
-"""The functions on which PostgreSQL builds its views. Here the views come first, and the functions read them.
+"""The functions that underlie PostgreSQL's system views. Here it is the reverse: they read the views.
 
 Source: PostgreSQL 15, src/backend/catalog/system_views.sql.
 """
@@ -34,7 +34,7 @@ _VIEWS: Final = {
     "pg_timezone_abbrevs": "pg_timezone_abbrevs",
     "pg_timezone_names": "pg_timezone_names",
 }
-"""The view of each function that takes no arguments. Their columns have the same names."""
+"""The view behind each function that takes no arguments. Output columns have the view's column names."""
 _OF_DATABASE: Final = {
     **{name: name for name in ("numbackends", "xact_commit", "xact_rollback", "deadlocks", "temp_files", "temp_bytes")},
     **{name: name for name in ("blk_read_time", "blk_write_time", "checksum_failures", "checksum_last_failure")},
@@ -56,7 +56,7 @@ _OF_BACKEND: Final = {
     "start": "backend_start",
     "userid": "usesysid",
 }
-"""The column of pg_stat_activity for each pg_stat_get_backend_*. A backend's number is its process id here."""
+"""The column of pg_stat_activity for each pg_stat_get_backend_*. The process ID serves as the backend ID."""
 
 
 def _rows(context: EvalContext, view: str) -> Iterator[dict[str, Any]]:
@@ -100,13 +100,13 @@ for _name, _column in _OF_BACKEND.items():
 
 @implements("pg_stat_get_backend_idset", context=True)
 def backend_numbers(context: EvalContext) -> list[int]:
-    """The numbers that pg_stat_get_backend_* take."""
+    """The backend IDs that the pg_stat_get_backend_* functions accept."""
     return [session.pid for session in context.session.virtual_context().activity()]
 
 
 @implements("pg_stat_get_activity", context=True)
 def activity(context: EvalContext, pid: int | None) -> Iterator[tuple[Any, ...]]:
-    """pg_stat_activity with pg_stat_ssl, for one session or for all."""
+    """pg_stat_activity joined with pg_stat_ssl, for one session or for all."""
     (proc,) = pgdata.procs_named("pg_stat_get_activity")
     encryption = {row["pid"]: row for row in _rows(context, "pg_stat_ssl")}
     for row in _rows(context, "pg_stat_activity"):

@@ -1,4 +1,4 @@
-"""Reads the affix files of Ispell and Hunspell, and the flags that their word lists use.
+"""Parses Ispell and Hunspell affix files, and the flags that their word lists use.
 
 Source: PostgreSQL 15, section 12.6.5 of the manual; the manual pages ispell(5) and hunspell(5).
 """
@@ -39,12 +39,12 @@ _ISPELL_FLAG: Final = re.compile(r"flag\s*([*~]?)\\?(\S)", re.IGNORECASE)
 
 
 class Affix(NamedTuple):
-    """A rule for stems with the `flag` that meet the `condition`: `added` replaces `removed` at one end."""
+    """An affix rule: `added` replaces `removed` at one end of stems that have `flag` and match `condition`."""
 
     is_suffix: bool
     flag: str
     combines: bool
-    """Whether it goes together with an affix at the other end."""
+    """Whether it can be combined with an affix at the other end (cross product)."""
     removed: str
     added: str
     condition: re.Pattern[str]
@@ -52,7 +52,7 @@ class Affix(NamedTuple):
 
 
 def lines_in(text: str) -> Iterator[str]:
-    """The lines that are not empty. It yields."""
+    """Iterate over the non-empty lines, with a yield point for each."""
     for line in _LINE.finditer(text):
         yield_point()
         yield line[0]
@@ -63,12 +63,12 @@ def _invalid(what: str, text: str) -> QueryError:
 
 
 class AffixFile:
-    """The rules of a file in either format. Raises: F0000, 2201B."""
+    """The parsed rules of an affix file in either format. Raises: F0000, 2201B."""
 
     def __init__(self, text: str) -> None:
         self.affixes: list[Affix] = []
         self.roles: dict[str, int] = {}
-        """The role that each flag gives."""
+        """Maps each flag to the compound role that it grants."""
         self._spelling = "default"
         self._aliases: list[str] = []
         if any(map(_OF_HUNSPELL.match, lines_in(text))):
@@ -77,7 +77,7 @@ class AffixFile:
             self._read_ispell(text)
 
     def flags(self, text: str) -> frozenset[str]:
-        """The flags behind the slash of a word or affix. Raises: F0000."""
+        """Parse the flags that follow the slash of a word or affix. Raises: F0000."""
         if text and self._aliases:
             if not _NUMBER.fullmatch(text) or int(text) >= len(self._aliases):
                 raise _invalid("alias", text)
@@ -92,7 +92,7 @@ class AffixFile:
         return frozenset(text[at : at + width] for at in range(0, len(text), width))
 
     def roles_of(self, flags: frozenset[str]) -> int:
-        """All roles that some flags give."""
+        """Return the union of the roles that the flags grant."""
         found = 0
         for flag in self.roles.keys() & flags:
             found |= self.roles[flag]
@@ -117,7 +117,7 @@ class AffixFile:
             if len(fields) < 4 or fields[0] not in ("PFX", "SFX"):
                 continue
             kind, flag, removed, added = fields[:4]
-            if len(fields) == 4:  # the heading of a flag's rules
+            if len(fields) == 4:  # the header line of a flag's rules
                 combines = removed.upper() == "Y"
             elif flag.isascii():
                 added, _, flags = added.partition("/")
@@ -127,7 +127,7 @@ class AffixFile:
     def _declare(self, name: str, value: str) -> None:
         if name in _ROLES:
             self.roles[value] = _ROLES[name]
-        elif name == "AF":  # the first of these lines has their count, and the aliases count from 1
+        elif name == "AF":  # the first AF line holds the count, and aliases are numbered from 1
             self._aliases.append(value if self._aliases else "")
         elif name == "FLAG":
             if value not in ("default", "long", "num"):

@@ -1,7 +1,8 @@
-"""Dictionaries of text search: what makes a word a lexeme, by a template and options.
+"""Text search dictionaries, which convert words to lexemes. Each is built from a template and options.
 
-A word goes to the dictionaries of its kind, one after the other, until one knows it. A filtering one, such as
-`unaccent`, hands a changed word on.
+A word is offered to the dictionaries for its token kind in order, until one recognizes it. A filtering dictionary, such
+as `unaccent`, passes a modified word on to the next one.
+
 Source: PostgreSQL 15, src/backend/tsearch/{dict_simple,dict_synonym,ts_parse}.c, src/backend/snowball/dict_snowball.c,
 contrib/unaccent.
 """
@@ -22,21 +23,21 @@ from shardforge.sql.pgdata import stop_words
 
 type Options = tuple[tuple[str, str], ...]
 type Files = tuple[tuple[str, str], ...]
-"""(name, contents) of the files that options name, but for those that PostgreSQL brings."""
+"""(name, contents) of the files that the options refer to, except those that ship with PostgreSQL."""
 type Definition = tuple[str, Options, Files]
 """(template, options, files)."""
 
 
 class Found(NamedTuple):
-    """A dictionary's result for a word that it knows. `lexeme` is "" for a stop word."""
+    """A dictionary's result for a word that it recognizes. `lexeme` is "" for a stop word."""
 
     lexeme: str
     prefix: bool = False
-    """Whether a query means all words that begin so."""
+    """Whether the lexeme is a prefix match when used in a query."""
     passed_on: bool = False
     """Whether the lexeme is passed on to the next dictionary."""
     readings: tuple[Reading, ...] = ()
-    """All that the word can be made of, if the dictionary can find several lexemes. `lexeme` is the first of these."""
+    """Every decomposition of the word, for dictionaries that return several lexemes. `lexeme` is the first."""
 
     def lexemes(self) -> tuple[str, ...]:
         """The lexemes of all readings; none for a stop word."""
@@ -46,13 +47,13 @@ class Found(NamedTuple):
 
 
 type Fold = Callable[[str], str]
-"""How a word gets its lower case. It differs by the revision of the database."""
+"""A function that converts a word to lower case. It depends on the database's revision."""
 type Dictionary = Callable[[str], Found | None]
-"""A dictionary maps a word to its lexeme, or to None when it does not know the word."""
+"""A dictionary maps a word to its lexeme, or to None if it does not recognize the word."""
 
 _LEFT_OUT: Final = Found("")
 _STEMMED_MAX: Final = 1000
-"""Bytes of a word: longer ones are no words of a language."""
+"""Longer words are not stemmed, because they cannot be natural-language words."""
 _FILE_NAME: Final = re.compile("[a-z0-9_]*")
 _ENDINGS: Final = {
     "stopwords": ".stop",
@@ -63,19 +64,19 @@ _ENDINGS: Final = {
 }
 """The file name suffix for each option that names a file."""
 _SYNONYMS: Final = "postgres pgsql\npostgresql pgsql\npostgre pgsql\ngogle googl\nindices index*\n"
-"""PostgreSQL's example: `synonym_sample`."""
+"""The contents of PostgreSQL's example file `synonym_sample`."""
 
 
 def _missing_file(kind: str, name: str) -> QueryError:
     return QueryError(
         f'could not open {kind} file "{name}": No such file or directory',
         "F0000",
-        hint="Put it into the folder tsearch_data of the node's data directory.",
+        hint="Put the file in the tsearch_data folder of the node's data directory.",
     )
 
 
 def file_names(options: Options) -> list[str]:
-    """The files that options name. Raises: 22023."""
+    """Return the names of the files that the options refer to. Raises: 22023."""
     found = []
     for option, name in options:
         if option in _ENDINGS:
@@ -102,7 +103,10 @@ def _boolean(name: str, value: str) -> bool:
 
 
 def _read(options: Options, known: dict[str, str], what: str) -> dict[str, str]:
-    """The options by name. `known`: how messages write the names, "" for one that may come twice. Raises: 22023."""
+    """Validate options and return them by name. Raises: 22023.
+
+    `known` maps each valid name to its spelling in error messages, or to "" if the option may be repeated.
+    """
     found: dict[str, str] = {}
     for name, value in options:
         if name not in known:
@@ -230,7 +234,7 @@ _TEMPLATES: Final = {
 
 @lru_cache(maxsize=256)
 def dictionary(definition: Definition, fold: Fold = lower) -> Dictionary:
-    """The dictionary of a definition. Raises: 22023, 42601, 42704, F0000 for what is wrong in its options."""
+    """Build the dictionary for a definition. Raises: 22023, 42601, 42704 or F0000 for invalid options."""
     template, options, files = definition
     if template not in _TEMPLATES:
         raise unsupported(f"text search template {template}")
@@ -239,7 +243,7 @@ def dictionary(definition: Definition, fold: Fold = lower) -> Dictionary:
 
 
 class Dictionaries:
-    """The dictionaries for one kind of token. Results are cached by object, so equal lists share one object."""
+    """The dictionary chain for one token kind. Results are cached per object, so equal chains share one object."""
 
     __slots__ = ("_each", "definitions")
 
@@ -248,7 +252,7 @@ class Dictionaries:
         self._each = tuple(dictionary(definition, fold) for definition in definitions)
 
     def look_up(self, word: str) -> Found | None:
-        """The result of the first dictionary that knows the word; None when none does."""
+        """Return the result of the first dictionary that recognizes the word, or None."""
         for look_up in self._each:
             found = look_up(word)
             if found is not None and not found.passed_on:
@@ -266,5 +270,5 @@ def dictionaries(definitions: tuple[Definition, ...], fold: Fold = lower) -> Dic
 
 @lru_cache(maxsize=65536)
 def found_by(known: Dictionaries, word: str) -> Found | None:
-    """`known.look_up(word)`, which texts ask for again and again."""
+    """Cached `known.look_up(word)`, because the same words recur in texts."""
     return known.look_up(word)

@@ -1,4 +1,6 @@
-"""Making tsvectors and tsqueries, changing and matching them.
+"""Functions that build, modify and match tsvectors and tsqueries.
+
+A "place" is one occurrence of a lexeme, encoded as `position << 2 | weight`.
 
 Source: PostgreSQL 15, src/backend/tsearch/to_tsany.c, utils/adt/{tsvector_op,tsquery_op,tsquery_cleanup}.c.
 """
@@ -44,14 +46,14 @@ from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 from shardforge.sql.types.values import Array
 
 _STOP: Final = Word("")
-"""Stands for a word that the dictionary leaves out."""
+"""A placeholder for a stop word."""
 QUERIES_MAX: Final = 256
 REMEMBERED_MAX: Final = 1_000
-"""Characters of a text whose query is remembered."""
+"""The maximum length of a text whose query is cached."""
 
 
 def with_configuration(name: str, make: Callable[..., Any], *variants: str, by_oid: bool = True) -> None:
-    """Implement the function of PostgreSQL that takes a configuration, and the one that takes the session's."""
+    """Register both forms of a function: with an explicit configuration, and with the session's default."""
 
     def make_under_c(config: Configuration, *args: Any) -> Any:
         return make(under_c(config), *args)
@@ -84,7 +86,7 @@ def _lexemes(config: Configuration, text: str) -> Iterator[tuple[str, int]]:
     for found, at in words(config, text):
         if found.readings:
             yield from ((lexeme, at) for lexeme in found.lexemes())
-        elif found.lexeme:  # the usual case, without a call
+        elif found.lexeme:  # fast path for the common case
             yield found.lexeme, at
 
 
@@ -92,7 +94,7 @@ _KINDS: Final = ("string", "numeric", "boolean", "key")
 
 
 class Number(str):
-    """A number of a json document, as it is written there."""
+    """A number in a json document, in its original spelling."""
 
 
 def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
@@ -118,13 +120,13 @@ def _texts(tree: Any, kinds: frozenset[str]) -> Iterator[str]:
 
 
 class Pairs(NamedTuple):
-    """An object of a json document, whose names are in the order in which they are written, and may come twice."""
+    """A json object whose keys are in document order and may be duplicated."""
 
     members: list[tuple[str, Any]]
 
 
 def _wanted(flags: Jsonb) -> frozenset[str]:
-    """The kinds that a filter asks for. Raises: 22023."""
+    """Parse the JSON value kinds that a filter selects. Raises: 22023."""
     if isinstance(flags.value, dict):
         raise QueryError("wrong flag type, only arrays and scalars are allowed", "22023")
     found: set[str] = set()
@@ -139,7 +141,7 @@ def _wanted(flags: Jsonb) -> frozenset[str]:
 
 
 def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVector:
-    """The lexemes of parts of a document. A position is left free after each part, so that no phrase spans two."""
+    """Build the tsvector of a document's values. A gap after each value prevents phrases from spanning two."""
 
     def entries() -> Iterator[tuple[str, tuple[int]]]:
         at = 0
@@ -155,12 +157,12 @@ def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVecto
 
 
 def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb) -> TsVector:
-    """The lexemes of what the flags name."""
+    """Build the tsvector of the document values that the flags select."""
     return _of_tree(config, document.value, _wanted(flags))
 
 
 def read_json(document: str) -> Any:
-    """A json document with its numbers, and the names of its objects, as they are written."""
+    """Parse a json document, preserving the spelling of numbers and the order and duplicates of keys."""
     return decoded(json.JSONDecoder(parse_float=Number, parse_int=Number, object_pairs_hook=Pairs), document)
 
 
@@ -205,14 +207,14 @@ def setweight(vector: TsVector, letter: str) -> TsVector:
 
 @implements("tsvector_setweight_by_filter")
 def setweight_of(vector: TsVector, letter: str, wanted: Array) -> TsVector:
-    """The places of some lexemes with another weight."""
+    """Set the weight of all positions of the given lexemes."""
     chosen = wanted.members(None)
     return frozen(new if new[0] in chosen else old for old, new in zip(vector, setweight(vector, letter), strict=True))
 
 
 @implements("tsvector_filter")
 def ts_filter(vector: TsVector, letters: Array) -> TsVector:
-    """The places with these weights only."""
+    """Keep only the positions that have one of the given weights."""
     if None in letters.elements:
         raise QueryError("weight array may not contain nulls", "22004")
     weights = {_weight(letter) for letter in letters.elements}
@@ -228,7 +230,7 @@ implements("tsvector_to_array")(lambda vector: Array(lexeme for lexeme, _ in vec
 
 @implements("array_to_tsvector")
 def array_to_tsvector(array: Array) -> TsVector:
-    """The lexemes of an array, without places."""
+    """Build a tsvector without positions from an array of lexemes."""
     if None in array.elements:
         raise QueryError("lexeme array may not contain nulls", "22004")
     if "" in array.elements:
@@ -255,7 +257,7 @@ for _name, _compare in ordered():
 
 
 def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
-    """(the tree without words that are left out, what they add to the distance on its left, and on its right)."""
+    """Remove stop words from a tree. Also return the phrase distance that they add on its left and right."""
     if isinstance(tree, Word):
         yield_point()
         return (None if tree is _STOP else tree), 0, 0
@@ -278,7 +280,7 @@ def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
 
 
 def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
-    """Words one behind the other; in a phrase, as far apart as they are in the text."""
+    """Join words with an operator. In a phrase, their distances are those in the text."""
     if not parts:
         return _STOP
     tree, last = parts[0]
@@ -290,7 +292,7 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
 
 
 def _any_reading(found: Found, weights: int, prefix: bool) -> Query:
-    """The query for all lexemes of any reading of a word."""
+    """Build a query that matches if all lexemes of any one reading of the word are present."""
     alternatives = (
         _joined([(Word(lexeme, weights, prefix), 0) for lexeme in reading], "&")
         for reading in found.readings or ((found.lexeme,),)
@@ -310,7 +312,7 @@ def _finished(tree: Query | None) -> str:
 
 
 def to_tsquery(config: Configuration, text: str) -> str:
-    """A query whose words are made lexemes; what is one word in it may be several. Raises: 42601."""
+    """Parse a query and normalize its words to lexemes. One word may become several. Raises: 42601."""
     return _finished(
         read_query(text, lambda word, weights, prefix: _joined(_words(config, word, weights, prefix), "<>"))
     )
@@ -322,18 +324,18 @@ def plainto_tsquery(config: Configuration, text: str) -> str:
 
 
 def phraseto_tsquery(config: Configuration, text: str) -> str:
-    """The words of a text, one behind the other."""
+    """Build the query that matches the words of a text as a phrase."""
     return _finished(_joined(_words(config, text), "<>"))
 
 
 _WEB_OR: Final = TokenPattern(with_wide_blanks(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)"))
 _WEB_OPERAND: Final = TokenPattern(with_wide_blanks(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|([^\s"][^\s"!&|()<:]*+))'))
-"""Signs that mean something in a tsquery end a word, and count as blanks."""
+"""Characters that are operators in a tsquery end a word and are treated as blanks."""
 _NEGATIONS_MAX: Final = 32
 
 
 def websearch_to_tsquery(config: Configuration, text: str) -> str:
-    """Parse a query in the syntax of search engines: "a phrase", or, -not. No text is an error."""
+    """Parse a query in web search syntax: "a phrase", or, -not. It never raises a syntax error."""
     found: list[list[Query]] = [[]]
     at = count = 0
     while part := _WEB_OPERAND.match(text, at):
@@ -355,7 +357,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
 
 
 def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
-    """The same text comes again and again where it is a column of a join or a variable of a routine."""
+    """Cache a query constructor, because its text repeats when it is a join column or a routine's variable."""
     remembered = lru_cache(QUERIES_MAX)(make)
 
     def made(config: Configuration, text: str) -> str:
@@ -395,7 +397,7 @@ implements("tsquery_phrase", "tsquery_phrase_distance")(_combined("<>"))
 
 @implements("tsquery_not")
 def tsquery_not(query: str) -> str:
-    """The opposite."""
+    """Negate a query."""
     tree = parse_query(query)
     return "" if tree is None else format_query(Not(tree))
 
@@ -424,18 +426,18 @@ def _indexable(tree: Query | None) -> Query | None:
 
 @implements("tsquerytree")
 def querytree(query: str) -> str:
-    """The part of a query that an index answers; T for none."""
+    """Return the indexable part of a query, or T if there is none."""
     tree = parse_query(query)
     return "" if tree is None else format_query(_indexable(tree)) or "T"
 
 
 def operands_of(query: str) -> Iterator[Word]:
-    """The words of a query, as often as it has them."""
+    """Yield the words of a query, including duplicates."""
     return (node for node in _nodes(parse_query(query)) if isinstance(node, Word))
 
 
 def words_of(query: str) -> Iterable[Word]:
-    """The different words of a query, in order."""
+    """Return the distinct words of a query, sorted."""
     return sorted(set(operands_of(query)))
 
 
@@ -453,12 +455,12 @@ implements("ts_match_qv")(lambda query, vector: matches(vector, parse_query(quer
 
 
 def match_text(config: Configuration, text: str, query: str) -> bool:
-    """Whether a text has what is asked."""
+    """Whether a text matches a query."""
     return matches(to_tsvector(config, text), parse_query(query))
 
 
 def match_words(config: Configuration, text: str, words: str) -> bool:
-    """Whether a text has all words of another."""
+    """Whether a text contains all words of another text."""
     return match_text(config, text, plainto_tsquery(config, words))
 
 

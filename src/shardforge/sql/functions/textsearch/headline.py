@@ -1,4 +1,6 @@
-"""ts_headline: the part of a text that shows a match best, its words marked.
+"""ts_headline, which returns the excerpt of a text that best shows a match, with query words highlighted.
+
+A cover is a shortest run of tokens that satisfies the query.
 
 Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c (prsd_headline, mark_hl_words, mark_hl_fragments).
 """
@@ -42,7 +44,7 @@ _OPTION: Final = re.compile(r"""(?<!\w)(\w++)\s*+=\s*(?:"((?:[^"]|"")*)"|'((?:[^
 
 @dataclass(slots=True)
 class _Piece:
-    """A token. `position`: that of its lexeme; `found`: the query's words that it is."""
+    """A token. `position` is its lexeme's position, and `found` holds the query words that it matches."""
 
     text: str
     position: int
@@ -50,11 +52,11 @@ class _Piece:
     is_word: bool
     found: frozenset[Word] = frozenset()
     again: bool = False
-    """Whether this piece repeats the one before: a word counts as often as the query has it."""
+    """Whether this piece duplicates the previous one. A token counts once per query word that it matches."""
 
 
 class _Part(NamedTuple):
-    """Pieces from `first` to `last`, with so many words, and so many of the query."""
+    """The pieces from `first` to `last`, with their word count and the number of query matches among them."""
 
     first: int
     last: int
@@ -67,15 +69,15 @@ def _kinds(aliases: str) -> frozenset[int]:
 
 
 _WHOLE: Final = _kinds("url numhword asciihword hword")
-"""Tokens whose parts follow them, which are shown instead."""
+"""Compound tokens. They are followed by their parts, which are shown instead."""
 _TAG: Final = _kinds("tag")
 _BETWEEN: Final = _kinds("blank tag")
 _NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uint")
-"""Tokens with which a headline had better not end."""
+"""Token kinds with which a headline should not end."""
 
 
 def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool) -> list[_Piece]:
-    """The tokens of a text. Unless all of it is shown, a space stands for each tag."""
+    """Tokenize a text. Unless the whole text is shown, each tag is replaced by a space."""
     made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
     yield_point()
@@ -109,7 +111,7 @@ def _beside(parts: list[_Part], first: int, last: int) -> list[_Part]:
 
 
 def _covers(tree: Query, pieces: list[_Piece], length_max: int) -> Iterator[tuple[int, int]]:
-    """(first, last) of the shortest stretch from each word on that fulfils the query."""
+    """For each matching token, yield (first, last) of the shortest run from it that satisfies the query."""
     places = like(pieces, (at for at, piece in enumerate(pieces) if piece.found))
 
     def fulfilled(part: list[int]) -> bool:
@@ -151,7 +153,7 @@ class _Headline:
                     raise QueryError(text, "22023")
 
     def of(self, pieces: list[_Piece], tree: Query) -> str:
-        """The headline."""
+        """Build the headline."""
         if self.whole:
             return self._marked(pieces)
         covers = like(pieces, _covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
@@ -194,7 +196,7 @@ class _Headline:
         return 0, len(pieces) - 1
 
     def _around(self, pieces: list[_Piece], first: int, last: int) -> tuple[int, int]:
-        """A cover made longer, or shorter, until it has enough words and ends well."""
+        """Extend or shrink a cover until it has enough words and a suitable last token."""
         count, end = 0, first
         for at in range(first, last + 1):
             if count >= self.most:
@@ -223,7 +225,7 @@ class _Headline:
         return first, end
 
     def _several(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """The parts of covers with the most words of the query, each with text on both sides."""
+        """Choose the fragments with the most query words, and extend each with context on both sides."""
         parts = like(covers, (part for cover in covers for part in self._parts(pieces, *cover)))
         chosen: list[tuple[int, int]] = []
         while parts and len(chosen) < self.fragments:
@@ -239,7 +241,7 @@ class _Headline:
         return joined
 
     def _parts(self, pieces: list[_Piece], first: int, last: int) -> Iterator[_Part]:
-        """A cover in parts that are not too long, each with a word of the query at both ends."""
+        """Split a cover into parts of at most MaxWords words, each starting and ending with a query word."""
         while first <= last:
             first = next((at for at in range(first, last + 1) if pieces[at].found), last)
             words = found = 0
@@ -258,7 +260,7 @@ class _Headline:
             first = end + 1
 
     def _stretched(self, pieces: list[_Piece], part: _Part, taken: set[int]) -> tuple[int, int]:
-        """A part with as much text around it as there is room for."""
+        """Extend a part with surrounding text up to MaxWords, without overlapping the `taken` pieces."""
         first, last, words, _ = part
         if words >= self.most:
             return first, last
@@ -291,20 +293,20 @@ def _options(text: str) -> dict[str, str]:
 
 @lru_cache(maxsize=64)
 def _prepared(query: str, options: str) -> tuple[_Headline, Query, list[Word]]:
-    """The options, the query's tree and its words, which are the same for each row."""
+    """Parse the options and the query. Cached, because they are the same for every row."""
     chosen, tree = _Headline(_options(options)), parse_query(query)
     return chosen, Word("") if tree is None else tree, list(operands_of(query))
 
 
 def headline(config: Configuration, text: str, query: str, options: str = "") -> str:
-    """The text around the words that are asked for."""
+    """Return an excerpt of the text around the query's words."""
     chosen, tree, wanted = _prepared(query, options)
     pieces = _pieces(config, text, wanted, whole=chosen.whole)
     return chosen.of(pieces, tree) if pieces else ""
 
 
 def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, options: str = "") -> Jsonb:
-    """A document with a headline in place of each string."""
+    """Replace each string in a jsonb document by its headline."""
 
     def changed(tree: Any) -> Any:
         if isinstance(tree, str):

@@ -33,7 +33,7 @@ def _check_parser(oid: int) -> None:
 
 @implements("ts_token_type_byid")
 def ts_token_type(parser: int) -> Iterator[tuple[int, str, str]]:
-    """The kinds of tokens that a parser knows. Raises: XX000."""
+    """The token kinds that a parser can produce. Raises: XX000."""
     _check_parser(parser)
     return iter(TOKENS)
 
@@ -51,7 +51,7 @@ implements("ts_parse_byname")(lambda name, text: ts_parse(_parser_named(name), t
 
 @implements("ts_lexize", context=True)
 def ts_lexize(context: EvalContext, dictionary: int, word: str) -> Array | None:
-    """The lexemes of one word: none for one that is left out, NULL for one that the dictionary does not know."""
+    """Return a word's lexemes: an empty array for a stop word, or NULL if the dictionary does not know it."""
     found = dictionary_of(context, dictionary)(word)
     return None if found is None else Array(found.lexemes())
 
@@ -68,7 +68,7 @@ _Row = tuple[str, str, str, Array, int | None, Array | None]
 
 @implements("ts_debug(regconfig,text)", context=True)
 def ts_debug(context: EvalContext, configuration: int, text: str) -> Iterator[_Row]:
-    """The tokens of a text, each with its dictionaries, the one that knows it, and what that makes of it."""
+    """Yield each token with its dictionaries, the one that recognized it, and the resulting lexemes."""
     used = mappings(context, configuration)
     for token in tokens(text):
         yield_point()

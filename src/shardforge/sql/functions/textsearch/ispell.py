@@ -1,6 +1,6 @@
-"""Finds the stems of a word by a word list and rules for affixes, and takes compound words apart.
+"""Finds the stems of a word using a word list and affix rules, and splits compound words.
 
-Source: PostgreSQL 15, section 12.6.5 of the manual; src/backend/tsearch/spell.c for the order of the answers.
+Source: PostgreSQL 15, section 12.6.5 of the manual; src/backend/tsearch/spell.c for the order of the results.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ _ENTRY: Final = re.compile(r"([^\s/]+)[^/]*/?([!-~]*)")
 _WORD_MAX: Final = 256
 _COMPOUND_MAX: Final = 100
 _SPLITS_MAX: Final = 256
-"""The ways to cut a word can double with each letter, so only the first are tried."""
+"""The number of possible splits can double with each letter, so only this many are tried."""
 
 
 def _suits(affix: Affix, role: int) -> bool:
-    """Whether a part of a compound may have an affix. The role of a whole word is 0."""
+    """Whether an affix is allowed on a word in the given compound role. Role 0 means a standalone word."""
     if not role:
         return not affix.roles & NEVER_ALONE
     is_outside = role == LAST and affix.is_suffix
@@ -46,7 +46,7 @@ def _suits(affix: Affix, role: int) -> bool:
 
 
 class Spelling:
-    """The words of a language. Raises: F0000, 2201B for what is wrong in its files."""
+    """An Ispell dictionary for one language. Raises: F0000 or 2201B if its files are invalid."""
 
     def __init__(self, word_list: str, affixes: str) -> None:
         rules = AffixFile(affixes)
@@ -74,14 +74,14 @@ class Spelling:
             if affix.roles & ANYWHERE and affix.added and affix.flag in used:
                 joints.add((affix.is_suffix, affix.added))
         self._joints: list[tuple[bool, str]] = []
-        """The affixes at which a compound may be cut, but for those that end with another one."""
+        """The affixes at which a compound may be split, excluding those that end with another such affix."""
         for is_suffix, text in sorted(joints, key=lambda one: (one[0], one[1][::-1] if one[0] else one[1])):
             if not any(kind == is_suffix and text.endswith(last) for kind, last in self._joints[-1:]):
                 self._joints.append((is_suffix, text))
         self._in_order: list[str] = list(in_order(self._words)) if rules.roles else []
 
     def readings(self, word: str) -> tuple[Reading, ...]:
-        """All that a word in lower case can be made of; nothing if it is unknown."""
+        """Return every decomposition of a lower-case word into stems. Empty if the word is unknown."""
         found: list[Reading] = [(stem,) for stem in self._stems(word, 0)] if len(word) <= _WORD_MAX else []
         if self._in_order and len(word) <= _COMPOUND_MAX:
             for *parts, rest in self._splits(word, 0, -1, {}):
@@ -95,7 +95,7 @@ class Spelling:
         return bool(known[1] & role) if role else not known[1] & NEVER_ALONE
 
     def _undone(self, word: str, role: int, *, is_suffix: bool) -> Iterator[tuple[str, Affix]]:
-        """The word before each affix that it may have got at one end, the shortest affix first."""
+        """Yield each possible affix at one end, shortest first, with the word that results from removing it."""
         yield_point()
         for size in range(len(word) + 1):
             cut = len(word) - size if is_suffix else size
@@ -109,26 +109,26 @@ class Spelling:
         for shorter, suffix in self._undone(word, role, is_suffix=True):
             guesses.append((shorter, suffix.flag))
             for stem, prefix in self._undone(shorter, role, is_suffix=False):
-                if len(stem) > len(suffix.removed):  # PostgreSQL asks for no flag where both affixes combine
+                if len(stem) > len(suffix.removed):  # PostgreSQL requires no flag if both affixes combine
                     guesses.append((stem, "" if prefix.combines and suffix.combines else prefix.flag))
         return [stem for stem, _ in groupby(stem for stem, flag in guesses if self._has(stem, flag, role))]
 
     def _goes_on(self, beginning: str) -> bool:
-        """Whether a longer stem begins so."""
+        """Whether some longer stem starts with `beginning`."""
         at = bisect_right(self._in_order, beginning)
         return at < len(self._in_order) and self._in_order[at].startswith(beginning)
 
     def _joints_from(self, word: str, at: int, *, only_there: bool) -> Iterator[int]:
-        """The cuts that affixes allow: behind a suffix, and before a prefix."""
+        """Yield the split positions that affixes allow: after a suffix, and before a prefix."""
         for is_suffix, text in self._joints:
             found = word.find(text, at)
             if at + len(text) < len(word) and (found == at if only_there else found >= 0):
                 yield found + len(text) if is_suffix else at
 
     def _splits(self, word: str, start: int, beyond: int, known: dict[tuple[int, int], list[Reading]]) -> list[Reading]:
-        """The ways to cut a word from `start` on into stems and a rest. The first stem reaches past `beyond`.
+        """Return the splits of `word[start:]` into stems and a remainder. The first stem extends past `beyond`.
 
-        The way with the shortest stems comes first.
+        The split with the shortest stems comes first.
         """
         if (start, beyond) in known:
             return known[start, beyond]

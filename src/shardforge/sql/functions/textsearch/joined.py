@@ -1,4 +1,7 @@
-"""`||` and setweight. A search asks for few lexemes, so stored vectors are changed only as far as they are looked at.
+"""Lazy tsvector concatenation (`||`) and setweight.
+
+A search looks up only a few lexemes, so these operations are applied only to the entries of stored vectors that are
+actually read.
 
 Source: PostgreSQL 15, tsvector_concat in src/backend/utils/adt/tsvector_op.c.
 """
@@ -15,12 +18,12 @@ from shardforge.sql.types.textsearch import POSITION_MAX, TsVector, distinct_pla
 from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, Entry, LazyVector, StoredVector
 
 _JOINT_BYTES: Final = LAZY_BYTES_MAX // 16
-"""Each `||` and setweight counts as so much text, so that a loop builds no deep chain."""
+"""The size charged for each lazy `||` or setweight, so that a loop cannot build a deep chain of them."""
 
 
 @implements("tsvector_concat")
 def concat(left: TsVector, right: TsVector) -> TsVector:
-    """Concatenate two tsvectors, shifting the second's positions behind the first's. Raises: 54000."""
+    """Concatenate two tsvectors, shifting the second's positions to follow the first's. Raises: 54000."""
     if isinstance(left, LazyVector) and isinstance(right, LazyVector):
         joined = _Joined(left, right)
         if joined.size <= LAZY_BYTES_MAX:
@@ -29,7 +32,7 @@ def concat(left: TsVector, right: TsVector) -> TsVector:
 
 
 class _Joined(LazyVector):
-    """Two vectors, one behind the other."""
+    """The lazy concatenation of two vectors."""
 
     __slots__ = ("_shift", "left", "right")
 
@@ -56,14 +59,14 @@ class _Joined(LazyVector):
 
 
 def weighted(vector: TsVector, weight: int) -> TsVector:
-    """The vector with one weight at all its positions."""
+    """Set the weight of all positions in a vector."""
     if isinstance(vector, LazyVector) and vector.size + _JOINT_BYTES <= LAZY_BYTES_MAX:
         return _Weighted(vector, weight)
     return _with_weight(vector, weight)
 
 
 class _Weighted(LazyVector):
-    """A vector with one weight at all its positions."""
+    """A lazy view of a vector with the same weight at all positions."""
 
     __slots__ = ("_weight", "vector")
 
@@ -96,7 +99,7 @@ def length(vector: TsVector) -> int:
 
 
 def _lexemes(vector: LazyVector) -> list[bytes]:
-    """The lexemes of all stored parts of a vector. In a text without escapes, they are what stands in quotes."""
+    """Return the lexemes of all parts of a lazy vector. Stored text without escapes is simply split at quotes."""
     if type(vector) is _Joined:
         return _lexemes(vector.left) + _lexemes(vector.right)
     if type(vector) is _Weighted:
@@ -111,7 +114,7 @@ def _last_position(vector: TsVector) -> int:
 
 
 def _merged(left: TsVector, right: TsVector, shift: int) -> Iterator[Entry]:
-    """The entries of both in order, with the positions on the right moved by `shift`."""
+    """Merge the entries of two vectors in order, adding `shift` to the positions of the right one."""
     step, beyond = shift << 2, (POSITION_MAX + 1 - shift) << 2
     others = iter(each(left))
     other = next(others, None)

@@ -1,4 +1,6 @@
-"""Whether a tsvector matches a tsquery, and how well.
+"""Matches tsvectors against tsqueries, and ranks the matches.
+
+A "place" is one occurrence of a lexeme, encoded as `position << 2 | weight`.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsrank}.c.
 """
@@ -22,7 +24,7 @@ from shardforge.storage.rows.lexemes import entries_of
 
 Places = tuple[int, ...]
 Find = Callable[[Word], "Places | None"]
-"""The places of a word; () when it is there without any, None when it is not there."""
+"""Returns a word's occurrences: () if it is present without positions, and None if it is absent."""
 
 
 def finder(vector: TsVector) -> Find:
@@ -47,7 +49,7 @@ def finder(vector: TsVector) -> Find:
 
 
 def matches(vector: TsVector, query: Query | None) -> bool:
-    """Whether the vector has what is asked; the empty query matches nothing."""
+    """Whether the vector matches the query. The empty query matches nothing."""
     return query is not None and holds(query, finder(vector))
 
 
@@ -66,7 +68,10 @@ def holds(tree: Query, find: Find) -> bool:
 
 
 class _Found(NamedTuple):
-    """The positions where part of a phrase ends, or all others if `negated`. It begins `width` earlier."""
+    """The end positions of a subphrase's matches, or their complement if `negated`.
+
+    Each match starts `width` positions before its end.
+    """
 
     ends: frozenset[int]
     negated: bool
@@ -94,7 +99,7 @@ def _phrase(tree: Query, find: Find) -> _Found | None:
     if tree.op == "<>":
         step = tree.distance + right.width
         return _both(_shifted(left, step), right, left.width + step)
-    # A part that is not there has no width, so it does not move the end of the other.
+    # An operand without matches has no width, so it does not shift the other operand's end positions.
     width = max(0 if left.nowhere else left.width, 0 if right.nowhere else right.width)
     left, right = _shifted(left, width - left.width), _shifted(right, width - right.width)
     if tree.op == "&":
@@ -154,14 +159,14 @@ def _words(tree: Query) -> list[Word]:
 
 @lru_cache(maxsize=64)
 def _ranked_words(query: str) -> list[Word]:
-    """The different words of a query, in order. Each row asks for them."""
+    """Return the distinct words of a query, sorted. Cached, because every row needs them."""
     tree = parse_query(query)
     return [] if tree is None else _words(tree)
 
 
 @lru_cache(maxsize=64)
 def _one_for_each_lexeme(query: str) -> list[Word]:
-    """Of words that differ only in their weights or stars, `ts_rank` counts the last of the query."""
+    """Of query words that differ only in weights or prefix flag, keep the last one, as `ts_rank` does."""
     return [next(alike) for _, alike in groupby(each(_ranked_words(query)), lambda word: word.lexeme)]
 
 
@@ -171,7 +176,10 @@ def _distance(steps: int) -> float:
 
 
 def _rank_any(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
-    """Each lexeme that a word finds adds its own rank. Applications page by ranks, so each step rounds as a float4."""
+    """Sum the ranks of all lexemes that the words match.
+
+    Each step rounds to float4, because applications paginate by rank.
+    """
     total = 0.0
     for word in each(words):
         for _, places in entries_of(vector, word.lexeme, word.prefix):
@@ -188,7 +196,7 @@ def _rank_any(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -
 
 
 def _rank_together(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
-    """Each lexeme that a word finds is paired with the last one that each earlier word has found."""
+    """Rank by proximity, pairing each matched lexeme with the last lexeme that each earlier word matched."""
     total = -1.0
     earlier: list[Places] = []
     for word in each(words):
@@ -250,7 +258,7 @@ class _Occurrence(NamedTuple):
 
 
 def _covers(tree: Query, places: list[_Occurrence]) -> Iterator[tuple[int, int]]:
-    """(first, last) occurrence of each shortest stretch that fulfils the query."""
+    """Yield the (first, last) occurrence of each cover: a shortest extent that satisfies the query."""
 
     def fulfilled(known: dict[Word, list[int]]) -> bool:
         yield_point()
@@ -284,7 +292,7 @@ def _add(known: dict[Word, list[int]], occurrence: _Occurrence) -> None:
 
 
 def _occurrences(vector: TsVector, query: str) -> list[_Occurrence]:
-    """The places of the lexemes that the query asks for, in order. Two lexemes at one position count twice."""
+    """Return the occurrences of the query's lexemes in order. Two lexemes at one position count twice."""
     words: dict[tuple[int, str], set[Word]] = {}
     for word in each(_ranked_words(query)):
         for lexeme, places in entries_of(vector, word.lexeme, word.prefix):
@@ -296,7 +304,7 @@ def _occurrences(vector: TsVector, query: str) -> list[_Occurrence]:
 
 
 def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: int = 0) -> float:
-    """Rank a vector by cover density: shorter matching stretches count more."""
+    """Rank a vector by cover density, in which shorter matching extents count more."""
     tree, inverses = parse_query(query), [1.0 / weight if weight else math.inf for weight in _weights(weights)]
     if not vector or tree is None:
         return 0.0

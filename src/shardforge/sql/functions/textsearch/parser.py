@@ -1,7 +1,9 @@
-"""Text taken apart into tokens: words, with their parts when they are hyphenated, numbers, hosts, addresses, paths.
+"""The default text search parser, which splits text into tokens such as words, numbers, hosts and paths.
 
-At each place the first form of token that fits is taken, in the order of `_FORMS`. What is left over is blank.
-Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c, whose tokens these are.
+At each position, the first matching token form wins, in the order listed in `_compiled`. Anything else is a blank. A
+hyphenated word is followed by its parts.
+
+Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c, which defines the token kinds.
 """
 
 from __future__ import annotations
@@ -27,12 +29,12 @@ _TAG: Final = _KINDS["tag"]
 _TAG_BEGINS: Final = re.compile("<[A-Za-z/:_!?]")
 _DIGIT: Final = re.compile("[0-9]")
 _WITHOUT_CONTENT: Final = re.compile(r"<(?:script|style)[\s>]", re.IGNORECASE)
-"""Tags up to whose end nothing is text."""
+"""Tags whose content is not treated as text."""
 _END_OF_THOSE: Final = re.compile(r"</(?:script|style)[\s>]", re.IGNORECASE)
 
 
 class Token(NamedTuple):
-    """A piece of a text. `kind`: a number of `TOKENS`; `start`, `end`: where it is."""
+    """A token. `kind` is an ID from `TOKENS`, and `start` and `end` are its offsets in the text."""
 
     kind: int
     text: str
@@ -42,7 +44,7 @@ class Token(NamedTuple):
 
 @cache
 def _characters(*categories: str) -> str:
-    """The characters of some of Unicode's categories, as ranges of a regular expression. Rare ones are left out."""
+    """Return regex character ranges for some Unicode categories. ASCII and characters above U+FFFF are omitted."""
     found = []
     members = (code for code in range(0x80, 0x10000) if unicodedata.category(chr(code)) in categories)
     for _, group in groupby(enumerate(members), lambda pair: pair[1] - pair[0]):
@@ -55,16 +57,16 @@ _patterns: dict[tuple[bool, bool], re.Pattern[str]] = {}
 
 
 def _pattern(*, hidden: bool, comments: bool) -> re.Pattern[str]:
-    """The pattern of the next token. `hidden`: inside a script; `comments`: whether a comment may have an end."""
+    """Return the token pattern. `hidden` means inside a script; `comments` that a comment terminator may follow."""
     found = _patterns.get((hidden, comments))
     if found is None:
-        # To compile one takes a tenth of a second on a slow machine.
+        # Compiling a pattern takes about 0.1 s on a slow machine.
         found = _patterns[hidden, comments] = on_thread(_compiled, hidden, comments)
     return found
 
 
 def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
-    signs = _characters("No")  # such as a raised 2: no part of a word
+    signs = _characters("No")  # such as a superscript 2, which is not part of a word
     marks = f"[{_characters('Mn', 'Mc', 'Me')}]"
     letter, alnum = rf"[^\W0-9_{signs}]", rf"[^\W_{signs}]"
     rest = rf"{alnum}*+(?:{marks}++{alnum}*+)*+"
@@ -75,7 +77,7 @@ def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
     host = rf"(?:{label}\.)+[A-Za-z]{{2,}}+(?![A-Za-z0-9])(?>(?::[0-9]++)?)"
     resource = r"""/[!#-;=?-\[\]_a-z~]++"""
 
-    # A path goes on behind a slash or a dot only if a name follows.
+    # A path continues after a slash or a dot only if a name follows.
     name = "[A-Za-z0-9_]"
     upwards = r"(?:(?:\.\.?|~)/)*"
     below = rf"/{upwards}[.~]?(?={name})"
@@ -89,14 +91,14 @@ def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
     blank = rf"(?:[^\w<+&/-]|[_{signs}])*+"
     if hidden:
         return re.compile("|".join([*markup, r"(?P<blank>[\s\S][^<]*+)"]), re.DOTALL)
-    ended = r"(?=[\0-,;-?\[-^`{-\x7f]|\.?\Z|\.\s)"  # by what no host, path or hyphenated word goes on with
+    ended = r"(?=[\0-,;-?\[-^`{-\x7f]|\.?\Z|\.\s)"  # a character that cannot continue a host, path or hyphenated word
     forms = [
-        rf"(?P<asciiword>[A-Za-z]++{ended})",  # these three are most words: found fast, they are found below as well
+        rf"(?P<asciiword>[A-Za-z]++{ended})",  # fast paths for most words; later forms also match them
         rf"(?P<number>[0-9]++{ended})",
         rf"(?P<plain>(?![0-9]++[eE][+-]?[0-9]){word}{ended})",
         r"(?P<space>[^\w<+&~/.-][^\w<+&/-]*+(?![_" + signs + "]))",
         *markup,
-        r"(?P<script><(?i:script|style)\s)",  # one that has no end hides the text behind it all the same
+        r"(?P<script><(?i:script|style)\s)",  # an unterminated one still hides the text after it
         rf"(?P<entity>&(?:\#[xX][0-9a-fA-F]++|\#[0-9]++|[A-Za-z:_](?:{alnum}|[:_.-])*+);)",
         "(?P<protocol>[A-Za-z]++://)",
         r"(?P<sfloat>[0-9]++[eE][+-]?[0-9]++)",
@@ -128,7 +130,7 @@ _FORMS: Final = _KINDS | {
     "signed_real": _KINDS["sfloat"],
     "signed_float": _KINDS["float"],
 }
-"""Kinds by the names of forms that always have the same."""
+"""Maps each form name to its token kind, for forms that always produce the same kind."""
 for _several in ("word", "url_path", "url", "tag"):
     del _FORMS[_several]
 
@@ -152,7 +154,7 @@ def _matches(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[
 
 
 def _matches_in_windows(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
-    """`re` keeps the interpreter, so it sees a window. A token that may go on behind that is matched on a thread."""
+    """Match in bounded windows, because `re` holds the GIL. Tokens that may be longer are matched on a thread."""
     while found := pattern.match(text, at, at + sliced.SMALL):
         is_long = found.end() - at > sliced.SMALL // 2
         if is_long or (found.lastgroup in ("blank", "script") and _TAG_BEGINS.match(text, at)):
@@ -168,7 +170,7 @@ def _whole_match(pattern: re.Pattern[str], text: str, at: int) -> re.Match[str]:
 
 
 def tokens(text: str) -> Iterator[Token]:
-    """The tokens of a text in order; parts of one follow it."""
+    """Yield the tokens of a text in order. A compound token is followed by its parts."""
     if text.isascii():
         return _tokens(text)
     found = _tokens(letters.without_newer(text))
@@ -176,7 +178,7 @@ def tokens(text: str) -> Iterator[Token]:
 
 
 def tokens_under_c(text: str) -> Iterator[Token]:
-    """The tokens under LC_CTYPE C, where the parser takes every character beyond ASCII for a letter."""
+    """Yield the tokens under LC_CTYPE C, where the parser treats every non-ASCII character as a letter."""
     found = _tokens(letters.within_ascii(text, "é"))
     return (token._replace(text=text[token.start : token.end]) for token in found)
 
@@ -203,7 +205,7 @@ def _tokens(text: str) -> Iterator[Token]:
             elif form == "comment":
                 end = text.find("-->", at)
                 if end < 0:
-                    at, comments = start, False  # no other one has an end
+                    at, comments = start, False  # no later comment can be terminated either
                 else:
                     at = end + len("-->")
                     yield Token(_TAG, text[start:at], start, at)
@@ -213,7 +215,7 @@ def _tokens(text: str) -> Iterator[Token]:
 
 
 def _parts(found: re.Match[str]) -> Iterator[Token]:
-    """A token that has others in it, and these."""
+    """Yield a compound token (a URL or a hyphenated word), followed by its parts."""
     start = found.start()
     if found["url"] is not None:
         yield Token(_KINDS["url"], found["url"], *found.span("url"))

@@ -1,6 +1,7 @@
-"""ts_stat, and ts_rewrite with a query: they run the SQL that they are given, so the session does it.
+"""ts_stat, and the form of ts_rewrite that takes an SQL query.
 
-Their bodies are in PL/pgSQL (`sql.routines.provided`).
+They run the SQL that is passed to them, so they delegate to the session. Their bodies are written in PL/pgSQL
+(`sql.routines.provided`).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ STATISTICS_BY_WEIGHT: Final = 3690
 
 @implements("ts_stat1", context=True)
 def ts_stat(context: EvalContext, query: str) -> Any:
-    """(word, documents that have it, places where it is) over the vectors that a query returns."""
+    """Return (word, document count, occurrence count) for the vectors that a query returns."""
     return context.session.routines.call(Use(STATISTICS, (oids.TEXT,), oids.RECORD), (query,))
 
 
@@ -33,5 +34,5 @@ def ts_stat_by_weight(context: EvalContext, query: str, weights: str) -> Any:
 
 @implements("tsquery_rewrite_query", context=True)
 def ts_rewrite(context: EvalContext, query: str, pairs: str) -> Any:
-    """A text search query rewritten by each (target, substitute) that a query in SQL returns."""
+    """Rewrite a tsquery with each (target, substitute) row that an SQL query returns."""
     return context.session.routines.call(Use(REWRITE, (oids.TSQUERY, oids.TEXT), oids.TSQUERY), (query, pairs))

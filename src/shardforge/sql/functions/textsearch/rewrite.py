@@ -1,4 +1,4 @@
-"""ts_rewrite: a part of a query replaced by another.
+"""ts_rewrite, which replaces occurrences of one subquery within a tsquery by another.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{tsquery_rewrite,tsquery_util}.c, src/include/utils/pg_crc.h.
 """
@@ -15,7 +15,7 @@ _FLAT: Final = ("&", "|")
 
 
 class _Node(NamedTuple):
-    """A word, or an operator with any number of operands, the last of the text first."""
+    """A word, or an operator with any number of operands, which are stored in reverse textual order."""
 
     key: tuple[Any, ...]
     """The key by which nodes are sorted and compared. Weights and prefixes do not count."""
@@ -24,7 +24,7 @@ class _Node(NamedTuple):
     operands: tuple[_Node, ...] = ()
     distance: int = 0
     new: bool = False
-    """Put in place of another: nothing is replaced within it."""
+    """Whether this node is a substitute, within which nothing further is replaced."""
 
 
 def _operator(op: str, operands: Sequence[_Node], distance: int = 0) -> _Node:
@@ -33,7 +33,7 @@ def _operator(op: str, operands: Sequence[_Node], distance: int = 0) -> _Node:
 
 
 def _node(query: Query, *, flat: bool) -> _Node:
-    """The query as a node. `flat`: a & b & c is one operator, and its operands are sorted."""
+    """Convert a query to a node. With `flat`, a & b & c becomes one operator with sorted operands."""
     if isinstance(query, Word):
         return _Node(word_key(query), query)
     if isinstance(query, Not):
@@ -50,7 +50,7 @@ def _key(node: _Node) -> tuple[Any, ...]:
 
 
 def _sorted(node: _Node) -> _Node:
-    """The node with its operands sorted, and theirs, but for phrases."""
+    """Sort a node's operands recursively, except for the operands of phrase operators."""
     operands = [_sorted(operand) for operand in node.operands]
     if not operands:
         return node
@@ -69,7 +69,7 @@ def _query(node: _Node) -> Query:
 
 
 def _exchanged(node: _Node, target: _Node, substitute: _Node | None) -> _Node | None:
-    """The substitute for a node that is the target; one for those operands that the target has, too."""
+    """Substitute a node that equals the target, or the subset of its operands that equals the target's."""
     if node.key == target.key:
         return substitute
     if node.op != target.op or node.op not in _FLAT:
@@ -88,7 +88,7 @@ def _exchanged(node: _Node, target: _Node, substitute: _Node | None) -> _Node | 
 
 
 def _rewritten(node: _Node, target: _Node, substitute: _Node | None) -> _Node | None:
-    """The node with the substitute wherever the target was; None when nothing is left."""
+    """Replace every occurrence of the target in a node. Returns None if nothing is left."""
     found = None if node.new else _exchanged(node, target, substitute)
     if node.new or found is None or found.new or found.word is not None:
         return node if node.new else found
@@ -100,7 +100,7 @@ def _rewritten(node: _Node, target: _Node, substitute: _Node | None) -> _Node | 
 
 @implements("tsquery_rewrite")
 def ts_rewrite(query: str, target: str, substitute: str) -> str:
-    """The query with `substitute` in place of `target`; an empty substitute removes it."""
+    """Replace `target` by `substitute` in a query. An empty substitute removes the target."""
     tree, wanted, given = parse_query(query), parse_query(target), parse_query(substitute)
     if tree is None or wanted is None:
         return query

@@ -1,7 +1,7 @@
-"""The stemmers of Snowball 2.2, which PostgreSQL 15 has.
+"""The stemmers of Snowball 2.2, the version that PostgreSQL 15 uses.
 
-Stored lexemes depend on them, so they come from the bundled release. Its `__init__` never runs, because that would
-prefer any PyStemmer that is installed.
+Stored lexemes depend on them, so they are loaded from the bundled release. That package's `__init__` is bypassed,
+because it would prefer any installed PyStemmer.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ LANGUAGES: Final = {
     "portuguese": "pt por", "romanian": "ro ron rum", "russian": "ru rus", "serbian": "sr srp",
     "spanish": "es esl spa", "swedish": "sv swe", "tamil": "ta tam", "turkish": "tr tur", "yiddish": "yi yid",
 }  # fmt: skip
-"""Each language with its ISO 639 codes, by which stored dictionaries may name it too."""
+"""Each language with its ISO 639 codes, which stored dictionaries may use instead of the name."""
 
 _PACKAGE: Final = "_shardforge_snowball"
 _DUTCH_WIDE_START: Final = re.compile(r"(?!y).?[^\x00-\x7fäëïöüáéíóú]")
-"""One of the first two characters takes several bytes, even after the algorithm has removed those accents."""
+"""Matches if one of the first two characters is multibyte even after the algorithm has removed its accents."""
 
 
 @cache
@@ -46,13 +46,13 @@ def stemmer(name: str) -> Callable[[str], str]:
 
     def stem(word: str) -> str:
         yield_point()  # a long word takes milliseconds
-        # An object holds the word that it works on, and the embedded nodes of one process run on several threads.
+        # Use a new stemmer object per word: it is stateful, and embedded nodes in one process run on several threads.
         found: str = algorithm().stemWord(word)
         return found
 
     def stem_dutch(word: str) -> str:
-        # The algorithm keeps the first three units of a word: bytes in PostgreSQL, but characters in Python. Where two
-        # characters fill three bytes, a consonant before them makes up the difference.
+        # The algorithm protects the first three units of a word, which are bytes in PostgreSQL but characters in
+        # Python. If two characters fill three bytes, prepend a consonant to compensate.
         return stem(f"x{word}")[1:] if _DUTCH_WIDE_START.match(word) else stem(word)
 
     return stem_dutch if language == "dutch" else stem

@@ -1,4 +1,4 @@
-"""The words of a text as a configuration sees them: its tokens, made lexemes by the dictionaries of their kinds.
+"""Converts text to lexemes under a configuration: tokenizes it, then applies each token's dictionaries.
 
 Source: PostgreSQL 15, src/backend/tsearch/ts_parse.c (parsetext).
 """
@@ -37,25 +37,28 @@ from shardforge.sql.types.textsearch_names import (
 )
 
 _FOLDS_DOTTED_I: Final = 7
-"""The revision from which U+0130 becomes an i."""
+"""The first database revision in which U+0130 is folded to i."""
 _BYTES_OF_CHARACTER_MAX: Final = 4
 _PIECE: Final = re.compile(" ?[^ ]++")
-"""What lies between two spaces, with the space before it: a dot or a tilde behind a space begins no path."""
+"""A run of non-spaces with its preceding space, which matters: a dot or tilde after a space starts no path."""
 _REMEMBERED_MAX: Final = 40
-"""The characters of the longest piece whose words are remembered."""
+"""The maximum length of a piece whose words are cached."""
 _CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())
 _DICTIONARIES: Final = frozenset(DICTIONARIES.values())
 
 
 class Configuration(dict[int, Dictionaries]):
-    """The dictionaries of each kind of tokens; the others are no words. It equals itself alone, so it can be a key."""
+    """Maps token kinds to dictionaries. Tokens of other kinds are ignored.
+
+    It is compared and hashed by identity, so that it can be used as a cache key.
+    """
 
     __hash__ = object.__hash__  # type: ignore[assignment]
     __eq__ = object.__eq__
     __ne__ = object.__ne__
 
     def tokens(self, text: str) -> Iterator[Token]:
-        """The tokens that its parser finds."""
+        """Tokenize a text with this configuration's parser."""
         return tokens(text)
 
 
@@ -71,7 +74,7 @@ def _built_in(oid: int) -> Configuration:
 
 
 def configuration(context: EvalContext, oid: int) -> Configuration:
-    """The configuration with an oid. Raises: XX000."""
+    """Look up a configuration by oid. Raises: XX000."""
     found = _built_in(oid) if oid in _CONFIGURATIONS else context.catalog.search_configuration(oid)
     if found is None:
         raise QueryError(f"cache lookup failed for text search configuration {oid}", "XX000")
@@ -80,22 +83,22 @@ def configuration(context: EvalContext, oid: int) -> Configuration:
 
 @lru_cache(maxsize=256)
 def _keeping_dotted_i(known: Configuration) -> Configuration:
-    """A configuration with the results of release 0.6.0, for a database that nodes of that release may still write."""
+    """Return a variant that gives the results of release 0.6.0, for a database that 0.6.0 nodes may still write."""
     return Configuration({kind: dictionaries(one.definitions, lower_keeping_dotted_i) for kind, one in known.items()})
 
 
 @lru_cache(maxsize=256)
 def under_c(known: Configuration) -> Configuration:
-    """A configuration for LC_CTYPE C, which changes the case of ASCII only. Raises: 0A000."""
+    """Return a variant for LC_CTYPE C, which folds the case of ASCII letters only. Raises: 0A000."""
     for template, _, _ in (definition for one in known.values() for definition in one.definitions):
-        if template in ("ispell", "synonym"):  # their files are read with the cases of Unicode
-            hint = "Create the database with LC_CTYPE 'C.UTF-8', which has the same order."
+        if template in ("ispell", "synonym"):  # their files are read with Unicode case folding
+            hint = "Create the database with LC_CTYPE 'C.UTF-8', which has the same sort order."
             raise unsupported(f"text search template {template} in a database with LC_CTYPE C", hint=hint)
     return _UnderC({kind: dictionaries(one.definitions, ascii_lower) for kind, one in known.items()})
 
 
 def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
-    """The dictionary with an oid. Raises: XX000."""
+    """Look up a dictionary by oid. Raises: XX000."""
     if oid in _DICTIONARIES:
         return dictionary(definition_of(name_of(oid)))
     found = context.catalog.search_dictionary(oid)
@@ -105,7 +108,7 @@ def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
 
 
 def mappings(context: EvalContext, oid: int) -> Mapping[int, tuple[int, ...]]:
-    """The oids of the dictionaries of each kind of tokens."""
+    """Return the dictionary oids for each token kind of a configuration."""
     if oid in _CONFIGURATIONS:
         return {kind: (used,) for kind, used in mappings_of(name_of(oid))}
     return context.catalog.search_mappings(oid)
@@ -120,10 +123,11 @@ def current(context: EvalContext) -> int:
 
 
 def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
-    """(what a dictionary finds, its position) of each word. Words without a lexeme count, too."""
+    """Yield the dictionary result and the position of each word. Stop words also occupy a position."""
     if len(text) > sliced.SMALL or "<" in text or BLANK in known:
         return zip(_found_in(known, text), count(1))
-    # Only tags and blanks reach over a space. So each piece has the same words wherever it stands, and most come again.
+    # Only tags and blanks can span a space. Each piece therefore tokenizes the same in any context and can be cached,
+    # and most pieces recur.
     found = (
         word
         for piece in each(_PIECE.findall(text))
@@ -134,7 +138,7 @@ def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
 
 @lru_cache(maxsize=1 << 15)
 def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
-    """The words of a short piece. Most pieces are one plain word, which needs no parser."""
+    """Return the cached words of a short piece. Most pieces are one plain word, which bypasses the parser."""
     word, responsible = piece.lstrip(" "), known.get(ASCII_WORD)
     if responsible is None or not (word.isascii() and word.isalpha()):
         return tuple(_found_in(known, piece))
@@ -143,7 +147,7 @@ def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
 
 
 def _found_in(known: Configuration, text: str) -> Iterator[Found]:
-    """What the dictionaries find for the tokens of a text."""
+    """Yield the dictionary results for the tokens of a text."""
     for number, token in enumerate(known.tokens(text), 1):
         if number % ROWS == 0:
             yield_point()

@@ -1,9 +1,10 @@
-"""An XML document as the nodes of XPath, and the axes between them.
+"""Parses an XML document into XPath nodes, and implements the XPath axes.
 
-A node is its number in document order, and an element's attributes follow it at once. So a subtree is a range of
-numbers, and a large document is a few arrays that the garbage collector need not walk.
+A node is identified by its index in document order, and an element's attributes directly follow it. A subtree is
+therefore a range of indexes, and a large document is a few arrays that the garbage collector does not have to traverse.
 
-Nothing outside the text is read: expat loads no DTD and no external entity. It also bounds what entities expand to.
+No external resources are read: expat loads neither DTDs nor external entities. It also limits entity expansion.
+
 Source: XML Path Language 1.0, sections 2.2 and 5; Namespaces in XML 1.0.
 """
 
@@ -27,12 +28,12 @@ ROOT: Final = 0
 XML_NAMESPACE: Final = "http://www.w3.org/XML/1998/namespace"
 _NODES_MAX: Final = 5_000_000
 _DEPTH_MAX: Final = 300
-"""PostgreSQL stops a little earlier. The limit keeps each walk to the root short."""
+"""The maximum nesting depth, which keeps walks to the root short. PostgreSQL's limit is slightly lower."""
 _URI: Final = re.compile(r"[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=%-]*")
 
 
 class Kind(IntEnum):
-    """What a node is. A CDATA section is a text of its own, as in PostgreSQL."""
+    """The type of a node. A CDATA section is a separate text node, as in PostgreSQL."""
 
     ROOT = 0
     ELEMENT = 1
@@ -46,11 +47,11 @@ class Kind(IntEnum):
 
 TEXTS: Final = (Kind.TEXT, Kind.CDATA)
 _OUTSIDE: Final = (Kind.ATTRIBUTE, Kind.NAMESPACE)
-"""These nodes have a parent, and are not its children."""
+"""Node kinds that have a parent but are not among its children."""
 
 
 class Name(NamedTuple):
-    """The name of a node. Each part is empty where there is none."""
+    """The name of a node. Absent parts are empty strings."""
 
     prefix: str = ""
     local: str = ""
@@ -58,7 +59,7 @@ class Name(NamedTuple):
 
     @property
     def written(self) -> str:
-        """The name as it stands in a tag."""
+        """The qualified name, as written in a tag."""
         return f"{self.prefix}:{self.local}" if self.prefix else self.local
 
 
@@ -66,7 +67,7 @@ _NAMELESS: Final = Name()
 
 
 class Document:
-    """The nodes of one document. `ends` has for each the number after its last descendant."""
+    """The nodes of one document. `ends` holds, for each node, the index after its last descendant."""
 
     def __init__(self) -> None:
         self.kinds = array("b")
@@ -75,9 +76,9 @@ class Document:
         self.names: list[Name] = Pile()
         self.values: list[str] = Pile()
         self.declarations: dict[int, dict[str, str]] = {}
-        """The namespaces that elements declare, by their prefixes."""
+        """The namespace declarations of each element, by prefix."""
         self.ids: dict[str, int] = {}
-        """The elements by those attributes that the DOCTYPE declares as ID."""
+        """Maps ID values to elements, for xml:id and the attributes that the DOCTYPE declares as ID."""
         self._namespaces: dict[int, list[int]] = {}
         self.add(Kind.ROOT, ROOT)
 
@@ -114,11 +115,11 @@ class Document:
         return self._side_by_side(node + 1, self.ends[node])
 
     def descendants(self, node: int) -> Iterator[int]:
-        """The children of a node, with all that is below them."""
+        """The descendants of a node."""
         return self._without_attributes(range(node + 1, self.ends[node]))
 
     def ancestors(self, node: int) -> Iterator[int]:
-        """The nodes above one, the nearest first."""
+        """The ancestors of a node, nearest first."""
         while node != ROOT:
             node = self.parents[node]
             yield node
@@ -141,16 +142,16 @@ class Document:
                 yield node
 
     def following(self, node: int) -> Iterator[int]:
-        """The nodes that begin after one has ended. An attribute stands for its element, as in PostgreSQL."""
+        """The nodes that start after a node ends. An attribute is treated as its element, as in PostgreSQL."""
         return self._without_attributes(range(self.ends[self._in_tree(node)], self.ends[ROOT]))
 
     def preceding(self, node: int) -> Iterator[int]:
-        """The nodes that end before one begins, the nearest first."""
+        """The nodes that end before a node starts, nearest first."""
         start = self._in_tree(node)
         return (one for one in self._without_attributes(range(start - 1, ROOT, -1)) if self.ends[one] <= start)
 
     def namespaces(self, node: int) -> list[int]:
-        """The namespaces in force at an element. Few paths ask for them, so they become nodes only here."""
+        """The namespaces in scope at an element. Few paths use them, so their nodes are created on demand."""
         if self.kinds[node] == Kind.ELEMENT and node not in self._namespaces:
             uris = {"xml": XML_NAMESPACE}
             for element in reversed([node, *self.ancestors(node)]):
@@ -189,11 +190,11 @@ AXES: Final[dict[str, Callable[[Document, int], Iterable[int]]]] = {
     "preceding-sibling": Document.preceding_siblings,
     "self": lambda document, node: (node,),
 }
-"""Each axis gives its nodes in the order in which predicates count them."""
+"""Each axis yields its nodes in the order in which predicates number them."""
 
 
 def read_document(text: str) -> Document:
-    """The nodes of an xml value. Raises: 2200M unless it is a document whose namespaces are right, 54000."""
+    """Parse an xml value. Raises: 2200M unless it is a document with valid namespaces, 54000."""
     reader = _Reader()
     parser = expat.ParserCreate()
     parser.buffer_text = parser.specified_attributes = True
@@ -220,14 +221,14 @@ def _unreadable(detail: str) -> QueryError:
 
 
 class _Reader:
-    """Takes the events of expat. It resolves prefixes itself, because expat would check no URI."""
+    """Handles expat's events. It resolves namespace prefixes itself, because expat would not validate URIs."""
 
     def __init__(self) -> None:
         self.document = Document()
         self._open = [ROOT]
         self._pieces: list[str] = []
         self._names: dict[tuple[str, str], Name] = {}
-        """Nodes of one name share it."""
+        """Interns names, so that nodes with the same name share one object."""
         self._id_attributes: set[tuple[str, str]] = set()
         self._in_doctype = False
 
@@ -292,7 +293,7 @@ class _Reader:
             self.document.add(Kind.TEXT, self._open[-1], value=self._taken())
 
     def end_section(self) -> None:
-        """A section continues the one before it, because only two sections can hold `]]>`."""
+        """End a CDATA section. Adjacent sections are merged, because `]]>` can only be written across two."""
         document, parent = self.document, self._open[-1]
         if document.kinds[-1] == Kind.CDATA and document.parents[-1] == parent:
             document.values[-1] += self._taken()

@@ -1,4 +1,4 @@
-"""query_to_xml, table_to_xml and their relatives: rows as XML, with or without their XML Schema.
+"""query_to_xml, table_to_xml and related functions, which write rows as XML, optionally with an XML Schema.
 
 Source: PostgreSQL 15, section 9.15.4.
 """
@@ -30,7 +30,7 @@ ON n.oid = relnamespace WHERE c.oid = {}"""
 
 
 class _Source(NamedTuple):
-    """Rows to be written. `name` is the schema and name of their table; empty if they have none."""
+    """Rows to be written. `name` is the schema and name of their table, or empty if they are not from a table."""
 
     name: tuple[str, ...]
     columns: Sequence[ResultColumn]
@@ -38,7 +38,7 @@ class _Source(NamedTuple):
 
 
 class _Writer:
-    """Writes one result. Its outermost element declares the namespaces, and holds the XML Schema if that is wanted."""
+    """Writes one result. The outermost element declares the namespaces and contains the schema, if requested."""
 
     def __init__(self, context: EvalContext, style: Style, *, with_data: bool, with_schema: bool) -> None:
         self._context, self._style = context, style
@@ -52,7 +52,7 @@ class _Writer:
             self._top += attribute("xsi:noNamespaceSchemaLocation", "#")
 
     def query(self, text: str) -> str:
-        if not self._with_data:  # its rows are not computed
+        if not self._with_data:  # only the columns are needed, so compute no rows
             text = "SELECT * FROM ({}\n) AS _ LIMIT 0".format(text.rstrip("; \n\t"))
         return self._result(_Source((), *self._context.session.routines.query(text)))
 

@@ -1,4 +1,4 @@
-"""Evaluates the expressions of XPath 1.0. Every loop lets other statements run, and can be cancelled.
+"""Evaluates XPath 1.0 expressions. Every loop yields to other statements and can be cancelled.
 
 Source: XML Path Language 1.0, sections 2 and 3.
 """
@@ -30,18 +30,18 @@ _OF_TYPE: Final = {
     "processing-instruction": (Kind.INSTRUCTION,),
 }
 _NAMED_ON: Final = {"attribute": Kind.ATTRIBUTE, "namespace": Kind.NAMESPACE}
-"""What a name means on these axes. On all others it means an element."""
+"""The node kind that a name test selects on these axes. On all other axes it selects elements."""
 
 
 class Evaluator:
-    """Evaluates expressions over one document. `namespaces` has the URIs of the prefixes in them."""
+    """Evaluates expressions over one document. `namespaces` maps the expressions' prefixes to URIs."""
 
     def __init__(self, document: Document, namespaces: Mapping[str, str]) -> None:
         self.document = document
         self._namespaces = {**namespaces, "xml": XML_NAMESPACE}
 
     def at(self, node: int, term: Term) -> Value:
-        """The value of an expression with this context node. Raises: 10608."""
+        """Evaluate an expression with `node` as the context node. Raises: 10608."""
         return self._value(term, Focus(self.document, node))
 
     def _value(self, term: Term, focus: Focus) -> Value:
@@ -81,7 +81,7 @@ class Evaluator:
         return value
 
     def _reached(self, step: Step, starts: list[int]) -> Iterator[int]:
-        """The nodes to which a step leads. Some may come twice."""
+        """Yield the nodes that a step selects from the start nodes, possibly with duplicates."""
         if step.prefix and step.prefix not in self._namespaces:
             raise failure("Undefined namespace prefix")
         document, axis = self.document, AXES[step.axis]
@@ -100,7 +100,7 @@ class Evaluator:
 
     def _kept(self, nodes: Iterable[int], predicates: tuple[Term, ...]) -> Iterable[int]:
         for predicate in predicates:
-            if isinstance(predicate, float):  # so `following-sibling::a[1]` reads no further than it must
+            if isinstance(predicate, float):  # stop early for a position, as in `following-sibling::a[1]`
                 is_place = predicate.is_integer() and 1 <= predicate < 2**31
                 nodes = list(islice(nodes, int(predicate) - 1, int(predicate))) if is_place else []
             else:

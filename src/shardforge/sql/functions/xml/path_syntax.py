@@ -1,4 +1,4 @@
-"""The syntax of XPath 1.0: from an expression's text to its tree. PURE.
+"""Parses XPath 1.0 expressions into syntax trees. PURE.
 
 Source: XML Path Language 1.0, sections 2 and 3. As in PostgreSQL, a number may have an exponent.
 """
@@ -18,11 +18,11 @@ from shardforge.sql.functions.xml.document import AXES
 
 _LENGTH_MAX: Final = 100_000
 _NESTING_MAX: Final = 40
-"""Each level takes a dozen of Python's frames here, and as many in the evaluation."""
+"""Each nesting level uses about a dozen Python stack frames in the parser, and as many in the evaluator."""
 _CACHED_LENGTH: Final = 1000
 
 NUMBER: Final = r"([0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE]([+-]?[0-9]+)|[eE][+-]?)?"
-"""Its groups are the digits and the exponent."""
+"""The pattern of a number. Its groups are the digits and the exponent."""
 _WORD: Final = r"[^\W\d][\w.\-\u00b7\u0300-\u036f]*"
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(NUMBER)
@@ -34,12 +34,12 @@ _NAME_TEST: Final = re.compile(rf"(?:({_WORD}):)?({_WORD}|\*)")
 _STEP_START: Final = re.compile(r"[^\W\d]|[.@*]")
 _NODE_TYPES: Final = ("node", "text", "comment", "processing-instruction")
 _OPERATORS: Final = (("or",), ("and",), ("=", "!="), ("<=", ">=", "<", ">"), ("+", "-"), ("*", "div", "mod"))
-"""The binary operators, the weakest first."""
+"""The binary operators, from the lowest precedence to the highest."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A step of a path. It tests for a `node_type`, or else for a name. `local` is `*` for any name."""
+    """A step of a path, which tests for `node_type` or else for a name. `local` is `*` for any name."""
 
     axis: str
     node_type: str = ""
@@ -63,7 +63,7 @@ class Root:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Those of some nodes for which the predicates hold."""
+    """The subset of `nodes` that satisfies the predicates."""
 
     nodes: Term
     predicates: tuple[Term, ...]
@@ -71,14 +71,14 @@ class Filter:
 
 @dataclass(frozen=True, slots=True)
 class Union:
-    """The nodes of all parts."""
+    """The union of the node-sets of all parts."""
 
     parts: tuple[Term, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """Operators of one strength with their right operands, to be applied from the left."""
+    """A left-associative chain of operators with the same precedence, each with its right operand."""
 
     first: Term
     rest: tuple[tuple[str, Term], ...]
@@ -86,7 +86,7 @@ class Chain:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A call of a function."""
+    """A function call."""
 
     name: str
     args: tuple[Term, ...]
@@ -94,7 +94,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A variable. SQL has no way to give it a value."""
+    """A variable reference. SQL provides no means of binding one."""
 
 
 Term = str | float | Path | Root | Filter | Union | Chain | Call | Variable
@@ -103,7 +103,7 @@ _ALL_BELOW: Final = Step("descendant-or-self", "node")
 
 
 def parse_path(text: str, sqlstate: str) -> Term:
-    """The tree of an expression. Raises: `sqlstate` for an error of syntax, 54000, 54001."""
+    """Parse an expression. Raises: `sqlstate` for a syntax error, 54000, 54001."""
     if len(text) > _LENGTH_MAX:
         raise QueryError(f"XPath expression is longer than {_LENGTH_MAX} characters", "54000")
     return (_remembered if len(text) <= _CACHED_LENGTH else _parsed)(text, sqlstate)
@@ -122,7 +122,7 @@ def number_of(found: re.Match[str]) -> float:
 
 
 class _Parser:
-    """Recursive descent over the text itself, because what a word or `*` means depends on its place."""
+    """A recursive-descent parser without a lexer, because the meaning of a word or `*` depends on its context."""
 
     def __init__(self, text: str, sqlstate: str) -> None:
         self._text, self._sqlstate = text, sqlstate
@@ -144,7 +144,7 @@ class _Parser:
         self._at = sliced.run_end(_SPACE, self._text, at)
 
     def _take(self, *signs: str) -> str:
-        """Pass the first of the signs that comes next, and return it; "" if none does."""
+        """Consume and return the first of `signs` that comes next, or return "" if none does."""
         for sign in signs:
             if self._text.startswith(sign, self._at):
                 self._move_to(self._at + len(sign))
@@ -156,7 +156,7 @@ class _Parser:
             raise self._invalid()
 
     def _match(self, pattern: re.Pattern[str], *, unless: Collection[str] = ()) -> re.Match[str] | None:
-        """Pass what the pattern matches next, unless its first group is one of these words."""
+        """Consume a match of the pattern at the current position, unless its first group is in `unless`."""
         found = pattern.match(self._text, self._at)
         if found is None or (unless and found[1] in unless):
             return None
@@ -236,7 +236,7 @@ class _Parser:
             step = self._step()
             if separator == "/":
                 steps.append(step)
-            elif step.axis == "child" and not step.predicates:  # one walk finds the same nodes
+            elif step.axis == "child" and not step.predicates:  # one descendant step selects the same nodes
                 steps.append(replace(step, axis="descendant"))
             else:
                 steps += [_ALL_BELOW, step]

@@ -1,6 +1,6 @@
-"""The values of XPath 1.0: their conversions, operators and functions.
+"""XPath 1.0 values, with their conversions, operators and functions.
 
-Source: XML Path Language 1.0, sections 3.4, 3.5 and 4. Numbers are read and written as PostgreSQL does it.
+Source: XML Path Language 1.0, sections 3.4, 3.5 and 4. Numbers are parsed and formatted as in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.sql.functions.xml.document import XML_NAMESPACE, Document, Name
 from shardforge.sql.functions.xml.path_syntax import NUMBER, number_of
 
 type Value = list[int] | str | float | bool
-"""A list holds different nodes, in document order."""
+"""A list is a node-set: distinct nodes in document order."""
 
 _BLANKS: Final = " \t\r\n"
 _AS_SPACES: Final = str.maketrans(_BLANKS, " " * len(_BLANKS))
@@ -30,7 +30,7 @@ _LANGUAGE: Final = Name("xml", "lang", XML_NAMESPACE)
 
 
 class Focus(NamedTuple):
-    """The context node, with its place among those that a predicate tests. Outside of predicates both are 0."""
+    """The context node, with the context position and size within a predicate. Both are 0 outside predicates."""
 
     document: Document
     node: int
@@ -39,7 +39,7 @@ class Focus(NamedTuple):
 
 
 def failure(detail: str) -> QueryError:
-    """The error of an expression that cannot be evaluated. Its SQLSTATE is that of PostgreSQL 18."""
+    """Build the error for an expression that cannot be evaluated, with PostgreSQL 18's SQLSTATE."""
     return QueryError("could not create XPath object", "10608", detail=detail)
 
 
@@ -47,14 +47,14 @@ def failure(detail: str) -> QueryError:
 
 
 def as_nodes(value: Value) -> list[int]:
-    """A value that must be a set of nodes."""
+    """Return a value that must be a node-set. Raises: 10608 if it is not."""
     if not isinstance(value, list):
         raise failure("Invalid type")
     return value
 
 
 def node_set(nodes: Iterable[int]) -> list[int]:
-    """Any nodes as a set."""
+    """Convert nodes to a node-set by sorting them and removing duplicates."""
     return list(in_order(key_set(nodes)))
 
 
@@ -120,7 +120,7 @@ _ORDERS: Final[dict[str, Callable[[float, float], bool]]] = {
 
 
 def applied(document: Document, sign: str, left: Value, right: Value) -> Value:
-    """The result of an arithmetic operator or a comparison. A set compares as any one of its nodes."""
+    """Apply an arithmetic or comparison operator. A comparison with a node-set holds if it holds for any node."""
     if sign in _ARITHMETIC:
         return _ARITHMETIC[sign](as_number(document, left), as_number(document, right))
     if isinstance(left, bool) or isinstance(right, bool):
@@ -143,7 +143,7 @@ def _any_in_order(sign: str, lefts: Iterable[float], rights: Iterable[float]) ->
 
 def _any_pair(sign: str, lefts: Iterable[Any], rights: Iterable[Any]) -> bool:
     different = key_set(rights)
-    if sign == "=":  # a set would find NaN by its identity
+    if sign == "=":  # a set lookup would match NaN by identity
         return any(one in different and not (isinstance(one, float) and math.isnan(one)) for one in lefts)
     return any(one != other for one in lefts for other in different)
 
@@ -208,7 +208,7 @@ def _is_in_language(focus: Focus, language: str) -> bool:
 
 def _sum(focus: Focus, nodes: list[int]) -> float:
     total = 0.0
-    for node in each(nodes):  # Python's sum() would round in another way
+    for node in each(nodes):  # Python's sum() rounds differently
         total += as_number(focus.document, [node])
     return total
 
@@ -246,9 +246,10 @@ _FUNCTIONS: Final[dict[str, tuple[str, Callable[..., Value]]]] = {
     "ceiling": ("n", lambda focus, number: _whole(math.ceil, number)),
     "round": ("n", lambda focus, number: _rounded(number)),
 }
-"""Each function with a letter for each parameter: a list of nodes, a string, a number or any value.
+"""Maps each function to its signature and implementation.
 
-The last parameter may be left out (`?`), be repeated (`+`), or have the context node as its default (`.`).
+The signature has one letter per parameter: `l` for a node-set, `s` for a string, `n` for a number, and `v` for any
+value. A suffix marks the last parameter as optional (`?`), repeatable (`+`), or defaulting to the context node (`.`).
 """
 _CONVERSIONS: Final[dict[str, Callable[[Document, Value], Value]]] = {
     "l": lambda document, value: as_nodes(value),
@@ -259,7 +260,7 @@ _CONVERSIONS: Final[dict[str, Callable[[Document, Value], Value]]] = {
 
 
 def called(focus: Focus, name: str, args: Sequence[Value]) -> Value:
-    """The result of a function."""
+    """Call an XPath function."""
     if name not in _FUNCTIONS:
         raise failure("Unregistered function")
     parameters, function = _FUNCTIONS[name]

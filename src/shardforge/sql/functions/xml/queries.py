@@ -1,4 +1,4 @@
-"""xpath(), xpath_exists(), XMLEXISTS, and the texts of XMLTABLE's columns.
+"""xpath(), xpath_exists(), XMLEXISTS, and the text values of XMLTABLE's columns.
 
 Source: PostgreSQL 15, sections 9.15.2 and 9.15.3.
 """
@@ -25,7 +25,7 @@ from shardforge.sql.types.values import Array
 
 @implements("xpath", "xpath(text,xml)")
 def xpath(path: str, text: str, namespaces: Array | None = None) -> Array:
-    """The nodes that a path finds, or its one other value."""
+    """Return the nodes that a path selects, or a one-element array if its result is a scalar."""
     document, value = _evaluated(path, text, namespaces)
     if isinstance(value, list):
         return Array(node_text(document, node) for node in each(value))
@@ -36,7 +36,7 @@ def xpath(path: str, text: str, namespaces: Array | None = None) -> Array:
 
 @implements("xpath_exists", "xpath_exists(text,xml)", "xmlexists")
 def xpath_exists(path: str, text: str, namespaces: Array | None = None) -> bool:
-    """Whether a path gives anything but an empty set of nodes."""
+    """Whether a path evaluates to anything other than an empty node-set."""
     return _evaluated(path, text, namespaces)[1] != []
 
 
@@ -64,7 +64,7 @@ def _by_prefix(pairs: Iterable[tuple[str | None, str | None]]) -> dict[str, str]
 
 
 def column_text(document: Document, value: Value, *, is_xml: bool, is_number: bool) -> str | None:
-    """What the input function of a column of XMLTABLE gets; None for no node. Raises: 21000."""
+    """Return the text to pass to an XMLTABLE column's input function, or None for no nodes. Raises: 21000."""
     if not isinstance(value, list):
         text = as_string(document, float(value) if is_number and isinstance(value, bool) else value)
         return escaped(text) if is_xml else text

@@ -1,6 +1,7 @@
-"""The XML Schema of what `mapping` writes.
+"""Generates the XML Schema for the documents that `mapping` writes.
 
-Source: PostgreSQL 15, section 9.15.4. As there, the modifier of a type shows only in the name of a domain's base.
+Source: PostgreSQL 15, section 9.15.4. As in PostgreSQL, a type modifier appears only in the name of a domain's base
+type.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ _MANY: Final = ' minOccurs="0" maxOccurs="unbounded"'
 
 
 class Style(NamedTuple):
-    """The last arguments of each function. In a forest, no element stands around the rows of a table."""
+    """The last three arguments of every mapping function. In a forest, no element encloses a table's rows."""
 
     with_nulls: bool
     is_forest: bool
@@ -62,7 +63,7 @@ class Style(NamedTuple):
 
 
 class _Type(NamedTuple):
-    """A type's name in the schema. `base` is the name of the type below a domain."""
+    """A type's name in the XML Schema. For a domain, `base` is the name of its base type."""
 
     name: str
     base: str = ""
@@ -76,7 +77,7 @@ class SchemaWriter:
         self._types: dict[int, _Type] = {}
 
     def of_table(self, name: tuple[str, ...], columns: Sequence[ResultColumn]) -> str:
-        """Of the rows of a table, given as its schema and name; of other rows if the name is empty."""
+        """Write the schema for a table, named by (schema, table), or for other rows if `name` is empty."""
         row, table = (self._dotted(kind, *name) if name else kind for kind in ("RowType", "TableType"))
         optional = 'nillable="true"' if self._style.with_nulls else 'minOccurs="0"'
         fields = (
@@ -91,14 +92,14 @@ class SchemaWriter:
         return self._whole(columns, parts, _element(name[1] if name else "table", table))
 
     def of_schema(self, name: str, tables: Sequence[str], columns: Sequence[ResultColumn]) -> str:
-        """Of a schema whose tables have these columns."""
+        """Write the XML Schema for an SQL schema whose tables have these columns."""
         group, kind, count = ("sequence", "RowType", _MANY) if self._style.is_forest else ("all", "TableType", "")
         own = self._dotted("SchemaType", name)
         members = (_element(table, self._dotted(kind, name, table), count) for table in tables)
         return self._whole(columns, [_complex(f'name="{own}"', group, members)], _element(name, own))
 
     def of_database(self, schemas: Sequence[str], columns: Sequence[ResultColumn]) -> str:
-        """Of the session's database, whose tables have these columns."""
+        """Write the XML Schema for the session's database, whose tables have these columns."""
         own = self._dotted("CatalogType")
         members = (_element(schema, self._dotted("SchemaType", schema)) for schema in schemas)
         top = _element(self._context.session.database, own)
@@ -116,7 +117,7 @@ class SchemaWriter:
         return ".".join([kind, *(name.replace(".", "_x002E_") for name in escaped)])
 
     def _declared(self, column: ResultColumn) -> int:
-        """The column's domain, or else its type. A result names only the type below a domain."""
+        """Return the column's domain if it has one, or else its type. A result column reports only the base type."""
         table = self._context.catalog.snapshot.relation_by_id(column.table)
         stored = table.columns if isinstance(table, Table | View) else ()
         return next((one.domain for one in stored if one.id == column.attnum), 0) or column.type

@@ -1,4 +1,4 @@
-"""Functions of xml that need no look inside, and values as XML writes them.
+"""xml functions that need no document tree, and the conversion of SQL values to XML text.
 
 Source: PostgreSQL 15, src/backend/utils/adt/xml.c.
 """
@@ -31,7 +31,7 @@ _IN_ATTRIBUTES: Final = str.maketrans(
 
 
 def escaped(text: str) -> str:
-    """A text as XML content."""
+    """Escape text for use as XML content."""
     return sliced.translated(text, _ESCAPES)
 
 
@@ -47,20 +47,20 @@ def attribute(name: str, text: str) -> str:
 
 
 def element_text(name: str, attributes: Sequence[str], content: Sequence[str]) -> str:
-    """An element with content that is XML already."""
+    """Build an element from content that is already XML."""
     rest = (">", *content, f"</{name}>") if content else ("/>",)
     return sliced.enclosed(f"<{name}", (*attributes, *rest), "", "")
 
 
 def joined(parts: Sequence[str]) -> str:
-    """Concatenate XML values behind one declaration, which has the properties that all agree on."""
+    """Concatenate XML values under one declaration, which keeps the properties that all of them agree on."""
     versions, alone = map(set, zip(*map(declared, parts), strict=True))
     first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
     return sliced.enclosed(first, list(map(_without_declaration, parts)), "", "")
 
 
 def with_declaration(text: str, version: str, alone: str | None) -> str:
-    """XMLROOT: a value under another declaration. It keeps its `standalone` if `alone` is None."""
+    """XMLROOT: replace a value's declaration. The existing `standalone` is kept if `alone` is None."""
     first = declaration(version, declared(text)[1] if alone is None else alone)
     return _both(first, text[declaration_end(text) :])
 
@@ -80,7 +80,7 @@ def _both(left: str, right: str) -> str:
 
 
 def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]:
-    """A function that writes values of a type inside XML. Raises: 22008 for an infinite moment."""
+    """Return a function that writes values of a type as XML text. Raises: 22008 for infinite dates and timestamps."""
     if is_array(oid):
         write = text_writer(type_by_oid(oid).element, escape=escape)
         return lambda settings, value: sliced.enclosed(
@@ -147,11 +147,11 @@ def xmlconcat2(left: str | None, right: str | None) -> str | None:
 
 @implements("xml_is_well_formed_content")
 def xml_is_well_formed_content(text: str) -> bool:
-    """Whether a text could stand inside an element, or is a document."""
+    """Whether a text is well-formed element content or a well-formed document."""
     return not problem_of(text, document=False)
 
 
 @implements("xml_is_well_formed_document")
 def xml_is_well_formed_document(text: str) -> bool:
-    """Whether a text is a whole document."""
+    """Whether a text is a well-formed document."""
     return not problem_of(text, document=True)

@@ -1,4 +1,4 @@
-"""The nodes of a document as xml values, spelled as PostgreSQL spells them."""
+"""Serializes the nodes of a document as xml values, in the same format as PostgreSQL."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NOT_ASCII: Final = re.compile(r"[^\x00-\x7f]")
 
 
 def node_text(document: Document, node: int) -> str:
-    """A node as XML that stands alone. An attribute gives its value."""
+    """Serialize a node as self-contained XML. An attribute is serialized as its value."""
     if node == ROOT:
         return sliced.grown(piece for child in document.children(ROOT) for piece in (node_text(document, child), "\n"))
     if document.kinds[node] in (Kind.TEXT, Kind.ATTRIBUTE, Kind.NAMESPACE):
@@ -60,7 +60,7 @@ def _as_ascii(text: str) -> str:
 
 
 def _inherited(document: Document, top: int) -> dict[str, str]:
-    """The namespaces that the names in an element use, and that are declared above it."""
+    """Return the namespaces that names within an element use and that its ancestors declare."""
     found: dict[str, str] = {}
     for node in each(range(top, document.ends[top])):
         prefix, _, uri = document.names[node]
