@@ -124,10 +124,6 @@ class RawNode:
         """
         return self._propose(_NORMAL, (data,))
 
-    def propose_many(self, payloads: Sequence[bytes]) -> int | None:
-        """Propose several entries in a single append per member. Returns the first one's index, as `propose` does."""
-        return self._propose(_NORMAL, payloads)
-
     def propose_conf_change(self, change: ConfChange) -> int | None:
         """Propose a membership change; see `propose`. A change that is not allowed now becomes an empty entry."""
         return self._propose(EntryKind.CONF_CHANGE, (encode_conf_change(change),))

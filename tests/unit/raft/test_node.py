@@ -124,7 +124,8 @@ def test_who_leaves_a_group_is_told_at_once() -> None:
 def test_one_voter_commits_what_it_has_written_and_applies_it_in_order() -> None:
     group = Group((1,))
     node = group.elect(1)
-    first = node.propose_many([b"a", b"b"])
+    first = node.propose(b"a")
+    assert node.propose(b"b") == first + 1
     assert first == node.commit_index + 1
     ready = node.ready()
     assert ready.must_sync

@@ -129,7 +129,7 @@ def test_the_first_record_stands():
         Outcome.APPLIED,
         Outcome.REFUSED,
     ]
-    assert not record_of(engine, A, 7).committed
+    assert record_of(engine, A, 7).timestamp == 0
     assert mvcc.version_at(engine, B, INFINITY) is None
     applied(engine, 2, 1, Forget(7, A))
     assert applied(engine, 3, 1, CommitRecord(7, 10, 1, A, (), []), AbortRecord(7, A)) == [

@@ -354,10 +354,6 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     timestamp: Timestamp
     participants: tuple[ShardId, ...] = ()
 
-    @property
-    def committed(self) -> bool:
-        return self.timestamp > 0
-
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
     """The engine's applied state: the last applied entry, and the progress through the Runs of an old log."""

@@ -12,7 +12,7 @@ from typing import Any, cast, get_args
 
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import ColumnId, Expression, Relation
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import KeepsFacts, KeepsNodes
 from shardforge.sql.bind.tree.sqljson import JSON_PARTS
 
@@ -266,14 +266,3 @@ def _columns_by_shape(relation: Any) -> tuple[ColumnId, ...]:
         return tuple(column for column, _ in relation.columns)
     added = tuple(column for column, _, _ in getattr(relation, "subqueries", ()))
     return columns_of(relation.input) + added
-
-
-def inputs(relation: Relation) -> tuple[Any, ...]:
-    """The relations right below."""
-    match relation:
-        case tree.Join(left=left, right=right) | tree.SetOperation(left=left, right=right):
-            return (left, right)
-        case tree.With(body=body):
-            return (body,)
-    inner = getattr(relation, "input", None)
-    return () if inner is None else (inner,)

@@ -85,7 +85,6 @@ class RowMaker:
             places[ROWID_COLUMN] = null + 1
         order = [places.get(attnum, null) for attnum in writer.attnums]
         self._order = order
-        self._width = width
         self._identical = order == list(range(width)) and not self._defaults
         self._pick = picker(order)
         self._condition = None

@@ -16,8 +16,6 @@ from shardforge.sql.session.instance import Instance
 from shardforge.storage.past_damage import Gap, Row
 from shardforge.txn.transaction import Transaction
 
-NAME = "shardforge.skip_damaged"
-
 
 class GapNotices:
     """Sends one session's client warnings about the rows that its reads have skipped."""

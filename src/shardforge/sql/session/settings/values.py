@@ -246,12 +246,6 @@ class Settings:
         """The current value of every parameter."""
         return dict(self._current)
 
-    def resume(self, values: Mapping[str, str]) -> None:
-        """Restore the values that a session had on a leader that was lost."""
-        self._session.update(values)
-        self._current.update(values)
-        self._refresh()
-
     def all(self) -> list[Setting]:
         """List all parameters by name. Those of other PostgreSQL versions can be set and shown, but are omitted."""
         names = {*self._current, *CONSTANTS}.difference(OIDS.values())
