@@ -21,9 +21,9 @@ from shardforge.sql.ddl.names import (
     KINDS,
     WORDS,
     database_named,
+    find_dotted,
     is_of_kind,
     refuse_kind,
-    shown,
     split_name,
     sql_words,
     strings,
@@ -100,10 +100,7 @@ async def _on_database(ddl: Ddl, name: str, text: str | None) -> None:
 
 
 async def _on_relation(ddl: Ddl, kind: str, names: list[str], text: str | None) -> None:
-    schema, name = split_name(ddl, names)
-    found = ddl.catalog.relation(schema, name, ddl.search_path)
-    if found is None:
-        raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")
+    found = find_dotted(ddl, names)
     if not is_of_kind(found, kind):
         raise refuse_kind(found, WORDS[kind])
     if isinstance(found, IndexRelation):
@@ -115,12 +112,9 @@ async def _on_relation(ddl: Ddl, kind: str, names: list[str], text: str | None) 
 
 
 async def _on_column(ddl: Ddl, names: list[str], text: str | None) -> None:
-    schema, name = split_name(ddl, names[:-1])
-    found = ddl.catalog.relation(schema, name, ddl.search_path)
-    if found is None:
-        raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")
+    found = find_dotted(ddl, names[:-1])
     if not isinstance(found, (Table, View)):
-        raise QueryError(f'"{name}" is not a table, view, composite type or foreign table', "42809")
+        raise QueryError(f'"{names[-2]}" is not a table, view, composite type or foreign table', "42809")
     column = next((c for c in found.columns if c.name == names[-1] and not c.dropped and not c.hidden), None)
     if column is None:
         raise QueryError(f'column "{names[-1]}" of relation "{found.name}" does not exist', "42703")

@@ -119,13 +119,28 @@ def missing(ddl: Ddl, node: Node, word: str = "relation") -> QueryError:
     return QueryError(f'{word} "{shown(*range_name(ddl, node))}" does not exist', "42P01")
 
 
-def find_table(ddl: Ddl, node: Node) -> Table:
-    """Resolve a RangeVar to a table. Raises: 42P01, 42809, 42501."""
+def find_user_relation(ddl: Ddl, node: Node) -> StoredRelation | IndexRelation:
+    """Resolve a RangeVar. Raises: 42P01 if there is no such relation, 42501 for a system catalog."""
     found = find(ddl, node)
     if found is None:
         raise missing(ddl, node)
     if isinstance(found, VirtualTable):
         raise system_catalog(found)
+    return found
+
+
+def find_dotted(ddl: Ddl, names: Sequence[str]) -> Relation:
+    """Resolve the dotted name of a relation. Raises: 42P01."""
+    schema, name = split_name(ddl, names)
+    found = ddl.catalog.relation(schema, name, ddl.search_path)
+    if found is None:
+        raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")
+    return found
+
+
+def find_table(ddl: Ddl, node: Node) -> Table:
+    """Resolve a RangeVar to a table. Raises: 42P01, 42809, 42501."""
+    found = find_user_relation(ddl, node)
     if not isinstance(found, Table):
         raise QueryError(f'"{found.name}" is not a table', "42809")
     return found

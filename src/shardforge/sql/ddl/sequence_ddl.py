@@ -22,11 +22,11 @@ from shardforge.sql.ddl.names import (
     checked_name,
     creation_schema,
     find,
+    find_dotted,
     missing,
     range_name,
     refuse_kind,
     shown,
-    split_name,
     strings,
 )
 from shardforge.sql.ddl.sequence_options import (
@@ -81,12 +81,9 @@ def _owner(ddl: Ddl, sequence: Sequence, node: Node) -> tuple[int, int] | None:
             "42601",
             hint="Specify OWNED BY table.column or OWNED BY NONE.",
         )
-    schema, name = split_name(ddl, names[:-1])
-    table = ddl.catalog.relation(schema, name, ddl.search_path)
-    if table is None:
-        raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")
+    table = find_dotted(ddl, names[:-1])
     if not isinstance(table, Table | VirtualTable):
-        raise QueryError(f'sequence cannot be owned by relation "{name}"', "42809")
+        raise QueryError(f'sequence cannot be owned by relation "{names[-2]}"', "42809")
     if isinstance(table, VirtualTable) or table.schema_id != sequence.schema_id:
         raise QueryError("sequence must be in same schema as table it is linked to", "55000")
     column = column_named(table, names[-1])

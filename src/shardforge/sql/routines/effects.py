@@ -30,6 +30,7 @@ from shardforge.sql.bind.effects import (
     UNKNOWN,
     Effects,
 )
+from shardforge.sql.bind.query.locking import LOCK_CLAUSES
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
 from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.expressions.places import expressions_of
@@ -48,12 +49,6 @@ _BEHIND_A_RELATION: Final = UNKNOWN & ~(SETTING | IRREVERSIBLE)
 """A relation may have a definition, policies or triggers that call any function."""
 _CHANGES: Final = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 _DATA_STATEMENTS: Final = ("SelectStmt", *_CHANGES)
-_LOCKS: Final = {
-    "LCS_FORKEYSHARE": "FOR KEY SHARE",
-    "LCS_FORSHARE": "FOR SHARE",
-    "LCS_FORNOKEYUPDATE": "FOR NO KEY UPDATE",
-    "LCS_FORUPDATE": "FOR UPDATE",
-}
 _STORED_NAME: Final = re.compile(rf"{STORED_ROUTINE.partition('.')[2]}(\d+)_")
 _READERS: Final = ("connectby", "crosstab", "database_to_xml", "schema_to_xml", "table_to_xml")
 """The beginnings of the names of stable built-in functions that read tables."""
@@ -140,7 +135,7 @@ def require_query(node: Node, routine: Routine) -> None:
         if key in _CHANGES:
             raise _not_allowed("SELECT")
         if key == "LockingClause" and not may_lock:
-            raise _not_allowed(f"SELECT {_LOCKS[value['strength']]}")
+            raise _not_allowed(f"SELECT {LOCK_CLAUSES[value['strength']]}")
 
 
 def _not_allowed(command: str) -> QueryError:

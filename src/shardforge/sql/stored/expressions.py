@@ -34,7 +34,7 @@ from shardforge.sql.catalog.expressions.places import Place, value_table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import deparse_expression, parse_expression
-from shardforge.sql.stored.rules import reference
+from shardforge.sql.stored.rules import all_of, reference
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
@@ -136,10 +136,6 @@ def _words(items: list[Node]) -> list[str]:
     return [item.get("String", {}).get("sval", "") for item in items]
 
 
-def _whole_row(row: str) -> Node:
-    return {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"A_Star": {}}]}}
-
-
 def _call(name: tuple[str, ...]) -> Node:
     return {"funcname": [{"String": {"sval": word}} for word in name], "funcformat": "COERCE_EXPLICIT_CALL"}
 
@@ -169,12 +165,12 @@ class _Normalizer:
 
     def _selected(self, row: str, name: str) -> Node:
         if not self._is_column(name):
-            return {"FuncCall": {**_call((name,)), "args": [_whole_row(row)]}}
+            return {"FuncCall": {**_call((name,)), "args": [all_of(row)]}}
         return reference(row, name) if self._of_trigger else reference(name)
 
     def _changed(self, node: Node) -> Node | None:
         if row := self._row(node):
-            return _whole_row(row)
+            return all_of(row)
         match node:
             case {"ColumnRef": {"fields": fields}}:
                 words = _words(fields)
@@ -214,7 +210,7 @@ class _Normalizer:
             return [self.of(item)]
         if is_star or "A_Star" in item["ColumnRef"]["fields"][-1]:
             return [self._selected(row, name) for name in self._columns]
-        return [{"CoalesceExpr": {"args": [_whole_row(row)]}}]
+        return [{"CoalesceExpr": {"args": [all_of(row)]}}]
 
 
 def next_value_of(sequence: Sequence) -> str:

@@ -420,9 +420,9 @@ def row_type_name(relation: Table | View) -> Node:
     return parse_type_name(f"{STORED_COMPOSITE}{relation.type_oid}")
 
 
-def all_of(side: str) -> Node:
-    """`old.*` or `new.*`."""
-    return {"ColumnRef": {"fields": [{"String": {"sval": side}}, {"A_Star": {}}]}}
+def all_of(row: str) -> Node:
+    """Return the parse tree of `row.*`, such as `old.*` or `new.*`."""
+    return {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"A_Star": {}}]}}
 
 
 def of_rows(side: str, name: str) -> Node:

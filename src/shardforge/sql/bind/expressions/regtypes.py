@@ -216,23 +216,27 @@ def _operator_with_types(shared: Shared, text: str) -> int:
     raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
 
 
-def _schema(shared: Shared, text: str) -> int:
+def unqualified_name(text: str) -> str:
+    """Parse a possibly quoted name that has no qualifier. Raises 42602 for any other text."""
     parts = split_name(text)
     if len(parts) != 1:
         raise QueryError("invalid name syntax", "42602")
-    found = shared.catalog.schema_by_name(parts[0])
+    return parts[0]
+
+
+def _schema(shared: Shared, text: str) -> int:
+    name = unqualified_name(text)
+    found = shared.catalog.schema_by_name(name)
     if found is None:
-        raise QueryError(f'schema "{parts[0]}" does not exist', "3F000")
+        raise QueryError(f'schema "{name}" does not exist', "3F000")
     return found.id
 
 
 def _role(shared: Shared, text: str) -> int:
-    parts = split_name(text)
-    if len(parts) != 1:
-        raise QueryError("invalid name syntax", "42602")
-    found = shared.catalog.role_named(parts[0])
+    name = unqualified_name(text)
+    found = shared.catalog.role_named(name)
     if found is None:
-        raise QueryError(f'role "{parts[0]}" does not exist', "42704")
+        raise QueryError(f'role "{name}" does not exist', "42704")
     return found.id
 
 

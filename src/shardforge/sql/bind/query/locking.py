@@ -24,12 +24,14 @@ from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression, LockRows, 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
 
-_STRENGTHS = {
-    "LCS_FORKEYSHARE": (0, "FOR KEY SHARE"),
-    "LCS_FORSHARE": (1, "FOR SHARE"),
-    "LCS_FORNOKEYUPDATE": (2, "FOR NO KEY UPDATE"),
-    "LCS_FORUPDATE": (3, "FOR UPDATE"),
+LOCK_CLAUSES = {
+    "LCS_FORKEYSHARE": "FOR KEY SHARE",
+    "LCS_FORSHARE": "FOR SHARE",
+    "LCS_FORNOKEYUPDATE": "FOR NO KEY UPDATE",
+    "LCS_FORUPDATE": "FOR UPDATE",
 }
+"""The SQL text of each strength of a LockingClause node, from the weakest to the strongest."""
+_STRENGTHS = {name: (rank, text) for rank, (name, text) in enumerate(LOCK_CLAUSES.items())}
 _POLICIES = {"LockWaitBlock": "block", "LockWaitSkip": "skip", "LockWaitError": "error"}
 _RANKS = {"block": 0, "skip": 1, "error": 2}
 

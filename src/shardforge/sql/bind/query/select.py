@@ -26,7 +26,7 @@ from shardforge.sql.bind.query.from_clause import bind_from
 from shardforge.sql.bind.query.from_items import RangeItem, RelationItem
 from shardforge.sql.bind.query.group_clause import bind_group_clause
 from shardforge.sql.bind.query.grouping import Keys, Regrouping, Set
-from shardforge.sql.bind.query.locking import Locks, bind_locking
+from shardforge.sql.bind.query.locking import LOCK_CLAUSES, Locks, bind_locking
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
 from shardforge.sql.bind.query.targets import Target, bind_targets, find_target, resolve_unknown_targets
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
@@ -213,12 +213,7 @@ def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression 
 
 def _check_lockable(select: Select, node: Node) -> None:
     strength = node["lockingClause"][0]["LockingClause"]["strength"]
-    word = {
-        "LCS_FORUPDATE": "FOR UPDATE",
-        "LCS_FORNOKEYUPDATE": "FOR NO KEY UPDATE",
-        "LCS_FORSHARE": "FOR SHARE",
-        "LCS_FORKEYSHARE": "FOR KEY SHARE",
-    }[strength]
+    word = LOCK_CLAUSES[strength]
     scope = select.scope
     problem = None
     if "distinctClause" in node:

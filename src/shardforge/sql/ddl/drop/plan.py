@@ -70,6 +70,21 @@ class DropPlan:
         for some in (self.relations, self.schemas, self.routines, self.types, self.extensions, self.objects):
             yield from some.values()
 
+    def add(self, found: Descriptor) -> None:
+        """Add a whole object. Databases and roles are ignored, because a plan never drops them."""
+        if isinstance(found, StoredRelation):
+            self.relations[found.id] = found
+        elif isinstance(found, Routine):
+            self.routines[found.id] = found
+        elif isinstance(found, UserType):
+            self.types[found.id] = found
+        elif isinstance(found, Extension):
+            self.extensions[found.id] = found
+        elif isinstance(found, NamedObject):
+            self.objects[found.id] = found
+        elif isinstance(found, Schema):
+            self.schemas[found.id] = found
+
     def add_partitions(self, catalog: CatalogSnapshot) -> None:
         """Add the partitions of the plan's tables recursively, since they may reference other tables in the plan."""
         waiting = list(self.relations.values())

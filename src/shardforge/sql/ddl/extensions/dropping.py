@@ -6,9 +6,7 @@ from copy import copy
 from dataclasses import fields
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Routine, Schema, UserType
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.dependencies import Dependents
@@ -59,16 +57,8 @@ async def _add(ddl: Ddl, plan: DropPlan, extension: Extension) -> list[Member]:
     extension = plan.extensions[extension.id] = await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE)
     parts: list[Member] = []
     for member in await locked_members(ddl, extension):
-        if isinstance(member, StoredRelation):
-            plan.relations[member.id] = member
-        elif isinstance(member, UserType):
-            plan.types[member.id] = member
-        elif isinstance(member, Routine):
-            plan.routines[member.id] = member
-        elif isinstance(member, Schema):
-            plan.schemas[member.id] = member
-        elif isinstance(member, Described):
-            plan.objects[member.id] = member
+        if isinstance(member, Described):
+            plan.add(member)
         else:
             plan.parts[member.oid, 0] = describe_member(ddl, member)
             parts.append(member)

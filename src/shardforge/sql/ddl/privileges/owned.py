@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Policy, Role, Routine, Schema, Sequence, Table, UserType, View
+from shardforge.sql.catalog.descriptors import Policy, Role, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
@@ -145,20 +145,8 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     roles = {role.id for role in _members(ddl, node, "drop")}
     plan = DropPlan()
     for found in list(objects_of(ddl.catalog, roles)):
-        if found.owner not in roles:
-            continue
-        if isinstance(found, (Table, View, Sequence)):
-            plan.relations[found.id] = found
-        elif isinstance(found, Routine):
-            plan.routines[found.id] = found
-        elif isinstance(found, UserType):
-            plan.types[found.id] = found
-        elif isinstance(found, Extension):
-            plan.extensions[found.id] = found
-        elif isinstance(found, NamedObject):
-            plan.objects[found.id] = found
-        elif isinstance(found, Schema):
-            plan.schemas[found.id] = found
+        if found.owner in roles:
+            plan.add(found)
     for known, operator in ddl.catalog.routines.operators():
         if operator.owner in roles:
             await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that uses it locks its function

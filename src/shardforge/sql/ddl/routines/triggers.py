@@ -19,13 +19,17 @@ from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
 from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.catalog.privileges import Need
-from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment, stores_bindings
-from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
+from shardforge.sql.ddl.names import (
+    checked_name,
+    find_user_relation,
+    split_name,
+    strings,
+)
 from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.alter_constraints import switch_foreign_keys
 from shardforge.sql.ddl.tables.partitions import pass_on
@@ -40,11 +44,7 @@ _TIMINGS: Final = {0: "a", 2: "b", 64: "i"}
 
 
 def _relation(ddl: Ddl, node: Node) -> Table | View:
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
-    if isinstance(found, VirtualTable):
-        raise system_catalog(found)
+    found = find_user_relation(ddl, node)
     if not isinstance(found, (Table, View)) or (isinstance(found, Table) and found.query is not None):
         raise QueryError(f'relation "{found.name}" cannot have triggers', "42809", detail=unsupported_for(found))
     return found

@@ -12,11 +12,15 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Table, View
-from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
+from shardforge.sql.ddl.names import (
+    checked_name,
+    find_user_relation,
+    split_name,
+    strings,
+)
 from shardforge.sql.ddl.views.rule_texts import with_texts
 
 Relation = Table | View
@@ -32,11 +36,7 @@ ENABLED: Final = {
 
 
 def _relation(ddl: Ddl, node: Node) -> Relation:
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
-    if isinstance(found, VirtualTable):
-        raise system_catalog(found)
+    found = find_user_relation(ddl, node)
     if isinstance(found, Table) and found.query is not None:
         raise QueryError("rules on materialized views are not supported", "0A000")
     if not isinstance(found, Table | View):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from cryptography.hazmat.decrepit.ciphers import algorithms as old
@@ -122,18 +122,16 @@ class Symmetric(NamedTuple):
     def encrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
         """Encrypt in CFB mode. The key stream is the CBC encryption of the IV followed by the data."""
         encrypt = Cipher(self.algorithm(key), modes.CBC(bytes(self.block_size))).encryptor().update
-        made, stream = [], encrypt(start or bytes(self.block_size))
-        for piece in sliced.slices(data, sliced.SMALL):
-            stream += encrypt(piece)
-            made.append(_mixed(piece, stream))
-            stream = stream[len(piece) :]
-        return sliced.joined(made)
+        return self._with_key_stream(encrypt, data, start)
 
     def decrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
         """The inverse of `encrypted`. The key stream of each block is the encryption of the block before."""
         if len(key) != self.key_size:
             raise corrupt()
         encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update
+        return self._with_key_stream(encrypt, data, start)
+
+    def _with_key_stream(self, encrypt: Callable[[bytes], bytes], data: bytes, start: bytes) -> bytes:
         made, stream = [], encrypt(start or bytes(self.block_size))
         for piece in sliced.slices(data, sliced.SMALL):
             stream += encrypt(piece)

@@ -16,7 +16,7 @@ from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.bind.environment import BindSettings
-from shardforge.sql.bind.expressions.regtypes import require_usage, split_name
+from shardforge.sql.bind.expressions.regtypes import require_usage, unqualified_name
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Enum, EnumLabel, Routine, Table, View
 from shardforge.sql.catalog.descriptors import (
     Sequence as SequenceDescriptor,
@@ -205,10 +205,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """The oid of a schema. Raises: 3F000."""
         if (written := written_oid(text)) is not None:
             return written
-        parts = split_name(text)
-        if len(parts) != 1:
-            raise QueryError("invalid name syntax", "42602")
-        return self.snapshot.schema_for_lookup(parts[0], self.search_path).id
+        return self.snapshot.schema_for_lookup(unqualified_name(text), self.search_path).id
 
     def regnamespace_out(self, oid: int) -> str:
         """The schema's name."""
@@ -221,12 +218,10 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """The oid of a role. Raises: 42704."""
         if (written := written_oid(text)) is not None:
             return written
-        parts = split_name(text)
-        if len(parts) != 1:
-            raise QueryError("invalid name syntax", "42602")
-        role = self.snapshot.role_named(parts[0])
+        name = unqualified_name(text)
+        role = self.snapshot.role_named(name)
         if role is None:
-            raise QueryError(f'role "{abridged(parts[0])}" does not exist', "42704")
+            raise QueryError(f'role "{abridged(name)}" does not exist', "42704")
         return role.id
 
     def regrole_out(self, oid: int) -> str:

@@ -9,18 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardforge.errors import TransactionError
+from shardforge.sql.bind.query.locking import LOCK_CLAUSES
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
-
-_STRENGTHS = {
-    "LCS_FORKEYSHARE": "FOR KEY SHARE",
-    "LCS_FORSHARE": "FOR SHARE",
-    "LCS_FORNOKEYUPDATE": "FOR NO KEY UPDATE",
-    "LCS_FORUPDATE": "FOR UPDATE",
-}
 
 
 def refusal(command: str, hint: str = "") -> TransactionError:
@@ -57,5 +51,5 @@ def refuse_writes(prepared: Prepared, hint: str = "") -> None:
     command = prepared.kind.upper()
     clauses = prepared.parsed().node.get("SelectStmt", {}).get("lockingClause")
     if clauses:
-        command += " " + _STRENGTHS[clauses[0]["LockingClause"]["strength"]]
+        command += " " + LOCK_CLAUSES[clauses[0]["LockingClause"]["strength"]]
     raise refusal(command, hint)
