@@ -27,7 +27,7 @@ from shardforge.sql.bind.statements import bind_scalar, bind_statement, bind_val
 from shardforge.sql.bind.tables import bind_default, bind_table_expression
 from shardforge.sql.bind.typenames import resolve_type_name
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 _REGISTERED = (
     aggregates,
@@ -43,7 +43,7 @@ _REGISTERED = (
     subqueries,
     xml,
 )
-"""Modules that register what they bind when they are imported."""
+"""Modules that register their node handlers when imported."""
 
 __all__ = [
     "BindEnvironment",

@@ -1,7 +1,8 @@
-"""In a statement that writes, `ctid` orders rows by when they were written (`types.tid.DatedTid`). PURE.
+"""Makes `ctid` sort rows by write time in data-modifying statements (`types.tid.DatedTid`). PURE.
 
-`DELETE ... WHERE a.ctid < b.ctid` is the usual way to keep the newest of some duplicates. The timestamps cost a second
-read of each row, so only a statement that orders ctids gets them.
+`DELETE ... WHERE a.ctid < b.ctid` is the usual way to keep the newest of several duplicates. It needs a dated ctid: one
+that carries the row's write timestamp. Fetching the timestamp costs a second read of each row, so only statements that
+order ctids get dated ones.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ _EQUALITIES: Final = (1292, 1265)
 
 
 def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
-    """The statement with dated ctids in its scans, if it writes and orders them.
+    """Switch the statement's scans to dated ctids if it modifies data and orders ctids.
 
-    One that pages by `ctid > $1` keeps the order of the numbers, because its bound has no timestamp.
+    A statement that paginates by `ctid > $1` keeps the plain numeric order, because its bound has no timestamp.
     """
     nodes = list(walk.nodes(statement))
     if not any(isinstance(node, tree.Change) for node in nodes):
@@ -34,7 +35,7 @@ def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
 
 
 def compares_rows(condition: tree.Expression) -> bool:
-    """Whether a condition compares the ctids of two rows by their order, which may be refused."""
+    """Whether a condition is an ordering comparison of two rows' ctids. Such a comparison can raise an error."""
     return _lower_operand(condition) is not None and len(walk.references(condition)) > 1
 
 
@@ -66,14 +67,14 @@ def _orders(node: Any) -> bool:
 
 
 def _lower_operand(node: Any) -> tree.Expression | None:
-    """The ctid that a comparison wants to be the lower one."""
+    """The operand of a ctid comparison that must be the smaller one for the comparison to be true."""
     if isinstance(node, tree.Call) and node.proc < FIRST_USER_OID and node.name in _LOWER_OPERAND:
         return node.args[_LOWER_OPERAND[node.name]]
     return None
 
 
 def _is_lower_bound(node: Any) -> bool:
-    if isinstance(node, tree.RowCompare):  # either direction pages
+    if isinstance(node, tree.RowCompare):  # pagination can go in either direction
         return any(value.type == oids.TID and not walk.references(value) for value in (*node.left, *node.right))
     lower = _lower_operand(node)
     return lower is not None and not walk.references(lower) and not walk.has(lower, tree.Subquery)

@@ -1,9 +1,10 @@
-"""Binds stored text by the identities that its names had when it was made (docs/internals/definitions.md).
+"""Binds stored SQL text to the objects that its names resolved to at creation (docs/internals/definitions.md).
 
-Each node of a stored tree is marked with its `Definition`, because rules join the trees of several authors into one.
-Every look-up of a name asks that definition first. A new one records the result, and a stored one recalls it.
+A `Definition` holds the name resolutions (bindings) of one stored text, such as a view's query or a CHECK expression.
+Every name lookup consults it first: a new definition records the result, and a stored definition recalls it. Each parse
+node is marked with its definition, because rules combine trees from several definitions into one.
 
-Invariant: the search path never decides what a name with bindings means, and no later object or column is seen.
+Invariant: the search path never affects a name that has bindings, and objects or columns created later are invisible.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from shardforge.sql.parse.statements import parse
 
 type Node = dict[str, Any]
 MARK: Final = "defined_by"
-"""The key of a node's definition."""
+"""The dict key under which a parse node stores its definition."""
 BARE_SELECT: Final = frozenset({"limitOption", "op", MARK})
 """The keys of a SelectStmt that has no clause."""
 _UNWRAPPED: Final = frozenset({"relation", "larg", "rarg"})
@@ -33,19 +34,19 @@ _LEAVES: Final = frozenset({"String", "Integer", "A_Star", "List"})
 
 
 class Definition:
-    """The meanings of the names in one text. This class itself keeps none, and leaves each name to the search path."""
+    """The name bindings of one text. This base class stores none, so every name is resolved by the search path."""
 
     has_bindings = False
-    """Whether look-ups are recorded or recalled."""
+    """Whether lookups are recorded or recalled."""
     is_fixed = False
-    """Whether they are recalled."""
+    """Whether lookups are recalled from stored bindings."""
     routine = ""
     is_expression = False
     """Whether the text is an expression of a table, a domain or a parameter."""
     is_spelled = False
-    """Whether it has the former spelling, in which bare names are built in."""
+    """Whether the text is in the old storage format, where unqualified names mean built-in objects."""
     has_all_casts = False
-    """Whether its implicit casts are written out."""
+    """Whether the text contains its implicit casts explicitly."""
 
     def __init__(self) -> None:
         self._names: dict[tuple[object, ...], Binding] = {}
@@ -54,29 +55,29 @@ class Definition:
     def recall(
         self, sort: Sort, written: Sequence[str], types: tuple[int, ...] = (), details: tuple[str, ...] = ()
     ) -> Binding | None:
-        """What a name has meant."""
+        """The stored binding of a name, or None."""
         return self._names.get((sort, tuple(written), types, details)) if self.is_fixed else None
 
     def namesakes(self, sort: Sort, written: Sequence[str]) -> list[Binding]:
-        """What a name has meant for any types. ALTER TABLE may have changed the types."""
+        """The stored bindings of a name for any argument types, since ALTER TABLE may have changed the types."""
         names = self._names.values() if self.is_fixed else ()
         return [name for name in names if (name.sort, name.written) == (sort, tuple(written))]
 
     def overloads(self, sort: Sort, written: Sequence[str]) -> list[int]:
-        """The oids of those."""
+        """The oids of the bindings that `namesakes` returns."""
         return sorted({name.oid for name in self.namesakes(sort, written)})
 
     def record(self, binding: Binding) -> None:
-        """Keep the result of a look-up, if the definition is new."""
+        """Record the result of a lookup, if the definition is new."""
 
     def record_object(self, binding: Binding, *, is_part: bool) -> None:
-        """Keep the object of a reg* constant. As in PostgreSQL, a part of an array or a row makes no dependency."""
+        """Record a reg* constant's object. As in PostgreSQL, one inside an array or row creates no dependency."""
 
     def record_use(self, row: int, column: int) -> None:
-        """Keep that the text names a column, if the definition is new."""
+        """Record that the text references a column, if the definition is new."""
 
     def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
-        """The columns that the text knows, in their places and by its names for them. A dropped one is None."""
+        """The columns as of the text's creation, with their original order and names. A dropped one is None."""
         known = self._rows.get(row.id)
         if known is None:
             return [(column.name, column) for column in fields_of(row)]
@@ -84,20 +85,20 @@ class Definition:
         return [(name, now.get(number)) for number, name in known.columns]
 
     def names_of(self, row: RowType, aliases: Sequence[str] = ()) -> list[str]:
-        """The text's name for each of today's columns. That of a later column is empty, so nothing finds it."""
+        """The text's name for each current column. A column added later gets an empty name, so nothing matches it."""
         places = enumerate(self.columns(row))
         names = {own.id: aliases[at] if at < len(aliases) else name for at, (name, own) in places if own is not None}
         return [names.get(column.id, "") for column in fields_of(row)]
 
     def column(self, row: RowType, name: str) -> Column | None:
-        """The column that the text calls so."""
+        """The column that has this name in the text, or None."""
         found = next((column for known, column in self.columns(row) if known == name), None)
         if found is not None:
             self.record_use(row.id, found.id)
         return found
 
     def relation(self, catalog: CatalogSnapshot, schema: str | None, name: str, path: Sequence[str]) -> Any:
-        """The relation of a name, or None."""
+        """Resolve a relation name. Returns None if there is no such relation."""
         written = (name,) if schema is None else (schema, name)
         if self.is_fixed:
             known = self.recall(Sort.RELATION, written)
@@ -118,7 +119,7 @@ class Definition:
 
 
 class NewDefinition(Definition):
-    """A text that is bound for the first time."""
+    """The definition of a text that is being bound for the first time. It records each lookup."""
 
     has_bindings = True
 
@@ -131,9 +132,9 @@ class NewDefinition(Definition):
     def record(self, binding: Binding) -> None:
         known = self._names.setdefault(_key(binding), binding)
         if known.oid != binding.oid and binding.sort is Sort.OPERATOR and not self.is_spelled:
-            name = binding.written[-1]  # a stored text recalls an operator by the types below domains
+            name = binding.written[-1]  # stored text recalls an operator by its operands' base types
             hint = "Qualify the domain's operator with its schema, as in OPERATOR(public.=)."
-            raise unsupported(f"operator {name} of a domain beside that of its base type in one definition", hint=hint)
+            raise unsupported(f"operator {name} of both a domain and its base type in one definition", hint=hint)
 
     def record_object(self, binding: Binding, *, is_part: bool) -> None:
         self.record(binding)
@@ -149,7 +150,7 @@ class NewDefinition(Definition):
         return super().columns(row)
 
     def bindings(self) -> Bindings:
-        """All that was recorded."""
+        """All bindings recorded so far."""
         return Bindings(tuple(self._names.values()), tuple(self._rows.values()), self.routine)
 
 
@@ -194,23 +195,23 @@ def _key(binding: Binding) -> tuple[object, ...]:
 
 
 BY_PATH: Final = Definition()
-"""The definition of a node without a mark."""
+"""The definition of unmarked nodes. It resolves names by the search path."""
 _SPELLED: Final = _SpelledExpression()
 
 
 def definition_of(node: Node) -> Definition:
-    """The definition of a node without its wrapper."""
+    """The definition of an unwrapped parse node."""
     found: Definition = node.get(MARK, BY_PATH)
     return found
 
 
 def stored_definition(bindings: Bindings | None) -> Definition:
-    """The definition that a descriptor has stored."""
+    """The definition for the bindings stored in a descriptor."""
     return BY_PATH if bindings is None else _StoredDefinition(bindings)
 
 
 def marked(tree: Node, definition: Definition) -> Node:
-    """Give the nodes of a tree that have no definition this one. The tree is changed, so it must not be shared."""
+    """Mark a tree's unmarked nodes with this definition. The tree is mutated, so it must not be shared."""
     waiting: list[Any] = [] if definition is BY_PATH else [tree]
     while waiting:
         yield_point()
@@ -226,24 +227,24 @@ def marked(tree: Node, definition: Definition) -> Node:
 
 
 def parsed(text: str, definition: Definition) -> Node:
-    """A new tree of a stored statement."""
+    """Parse a stored statement into a new, marked tree."""
     return marked(parse(text)[0].node, definition)
 
 
 def parsed_expression(text: str, definition: Definition) -> Node:
-    """A new tree of a stored expression."""
+    """Parse a stored expression into a new, marked tree."""
     value: Node = parsed(f"SELECT {text}", definition)["SelectStmt"]["targetList"][0]["ResTarget"]["val"]
     return value
 
 
 def assigned(value: Node, type_oid: int, typmod: int = -1, collation: str = "") -> Node:
-    """A marked tree with an assignment cast that is not printed. A literal is read by the tree's definition."""
+    """Wrap a marked tree in an assignment cast that is not printed. A literal is parsed by the tree's definition."""
     cast = {"arg": value, "type": type_oid, "typmod": typmod, "collation": collation}
     return {"AssignedExpr": {**cast, MARK: definition_of(*value.values())}}
 
 
 def expression_tree(text: str) -> Node:
-    """A new tree of an expression of a table, a domain or a parameter, from the string that its descriptor has."""
+    """Parse a table, domain or parameter expression, as stored in its descriptor, into a new tree."""
     stored = unpacked(text)
     if stored is None:
         return parsed_expression(text, _SPELLED)
@@ -254,7 +255,7 @@ def expression_tree(text: str) -> Node:
 
 @lru_cache(maxsize=1024)
 def stored_expression(text: str) -> Node:
-    """The same as a shared tree."""
+    """Like `expression_tree`, but the result is cached and shared."""
     return expression_tree(text)
 
 
@@ -264,7 +265,7 @@ def _stored_query(text: str, bindings: Bindings | None) -> Node:
 
 
 def select_of(view: View) -> Node:
-    """The shared tree of the query of a view or policy."""
+    """The cached, shared parse tree of a view's or policy's query."""
     select: Node = _stored_query(view.query, view.bindings)["SelectStmt"]
     return select
 
@@ -275,10 +276,10 @@ def relation_of(catalog: CatalogSnapshot, node: Node, path: Sequence[str]) -> An
 
 
 def relations_read(query: View | Rule) -> Collection[int]:
-    """The relations that a stored text reads or changes. It also depends on those that its constants name."""
+    """The relations that a stored text reads or modifies. Its dependencies also include those in its constants."""
     return query.depends_on if query.bindings is None else query.bindings.oids(Sort.RELATION)
 
 
 def is_unbound(error: QueryError) -> bool:
-    """Whether an error says that a stored text no longer binds. DDL of an earlier release may have left it so."""
+    """Whether an error means that a stored text no longer binds. DDL in an earlier release can have caused that."""
     return error.sqlstate.startswith(("42", "0A", "22", "3F"))

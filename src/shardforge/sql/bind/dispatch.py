@@ -1,6 +1,7 @@
 """Dispatches a parse node to the function that binds it.
 
-Each module of the package registers what it binds; `bind` is how they call one another without importing.
+Each module of the package registers handlers for its node types. The modules call each other through `bind`, so they
+need not import each other.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def binds(*names: str) -> Callable[[Handler], Handler]:
 
 
 def bind(scope: Scope, node: Node) -> Expression:
-    """The bound form of an expression node `{"A_Expr": {...}}`."""
+    """Bind an expression node such as `{"A_Expr": {...}}`."""
     yield_point()
     for name, inner in node.items():
         if inner.get(MARK, BY_PATH) is not scope.shared.definition:
@@ -45,14 +46,14 @@ def bind(scope: Scope, node: Node) -> Expression:
             scope.shared.meet_type(bound.type)
         meanings = scope.shared.env.meanings
         if meanings is not None:
-            # The uses of a column may share one expression, but each has its own conversion.
+            # References to a column can share one expression object, but each needs its own conversion recorded.
             bound = meanings.values[id(inner)] = replace(bound) if name == "ColumnRef" else bound
         return bound
     raise QueryError("an expression is missing", "42601")
 
 
 def bind_in(scope: Scope, node: Node, clause: str) -> Expression:
-    """`node` as part of a clause; the clause decides whether aggregates and the like may stand there."""
+    """Bind `node` as part of a clause. The clause determines whether aggregates and the like are allowed."""
     before, scope.clause = scope.clause, clause
     try:
         return bind(scope, node)
@@ -61,7 +62,7 @@ def bind_in(scope: Scope, node: Node, clause: str) -> Expression:
 
 
 def bind_instead(scope: Scope, node: Node, meant: Node) -> Expression:
-    """Bind the expression that a node stands for. Definitions print that one in its place."""
+    """Bind the equivalent expression `meant` instead of `node`. Printed definitions also show `meant`."""
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.replacements[id(node)] = meant
     return bind(scope, marked(meant, scope.shared.definition))

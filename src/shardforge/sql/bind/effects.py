@@ -1,10 +1,10 @@
-"""The summary of an expression's effects: what evaluating it changes, and which changes it can see.
+"""Summarizes an expression's side effects: what evaluating it changes, and which changes it can observe.
 
-PostgreSQL evaluates a statement row by row, so each call sees the effects of the calls before it. Whatever batches,
-reorders, prefetches, delegates or retries an evaluation asks this summary whether anybody could tell.
+PostgreSQL evaluates a statement row by row, so each call sees the effects of the calls before it. Code that batches,
+reorders, prefetches, delegates or retries an evaluation uses this summary to check that the difference is unobservable.
 
-Built-in functions are summarized here. Users' functions are summarized from their bodies (`routines/effects.py`), and
-the binder stores the result in the call. A volatile function that neither knows has every effect.
+Built-in functions are summarized here. User-defined functions are summarized from their bodies (`routines/effects.py`),
+and the binder stores the result in the call. Any other volatile function is assumed to have every effect.
 """
 
 from __future__ import annotations
@@ -19,39 +19,42 @@ type Effects = int
 """A set of the following bits."""
 
 WRITES: Final = 1
-"""It writes or locks rows or large objects."""
+"""Writes or locks rows or large objects."""
 QUEUES: Final = 2
-"""It queues a message that is sent at COMMIT."""
+"""Queues a message that is sent at COMMIT."""
 SETTING: Final = 4
-"""It changes a setting, which may be one that any stable function depends on, such as the time zone."""
+"""Changes a setting that any stable function might depend on, such as the time zone."""
 CUSTOM_SETTING: Final = 8
-"""It changes a setting that only `current_setting` reads."""
+"""Changes a setting that only `current_setting` reads."""
 SEQUENCE: Final = 16
-"""It draws from a sequence, or sets one."""
+"""Advances or sets a sequence."""
 LOCK: Final = 32
-"""It takes or releases an advisory lock."""
+"""Acquires or releases an advisory lock."""
 NOTICE: Final = 64
 IRREVERSIBLE: Final = 128
-"""It does what a savepoint cannot undo, and a retry cannot replay."""
+"""Does something that a savepoint cannot undo and a retry cannot replay."""
 CHANGES: Final = 255
 
 _SEES: Final = 8
-"""A change, shifted left by this, is the ability to see that change."""
+"""A change bit shifted left by this amount is the bit for observing that change."""
 READS: Final = WRITES << _SEES
-"""It sees the rows that its own statement has written so far."""
+"""Sees the rows that its own statement has written so far."""
 SEES_SETTINGS: Final = (SETTING | CUSTOM_SETTING) << _SEES
 _SEES_FORMATS: Final = SETTING << _SEES
 _SEES_SEQUENCES: Final = SEQUENCE << _SEES
 
 COUNTED: Final = 1 << 16
-"""It must be called for exactly the rows that reach it. That holds even without a change, since it may fail."""
+"""Must be called for exactly the rows that reach it. This applies even without a change, since the call can fail."""
 SNAPSHOT: Final = 1 << 17
-"""It reads tables as they were when its statement began, so that statement's writes must be hidden from it."""
+"""Reads tables as of the start of its statement, so that statement's writes must be hidden from it."""
 
 UNKNOWN: Final = COUNTED | CHANGES | CHANGES << _SEES
 
 BESIDE_WRITES: Final = READS | CHANGES & ~(SEQUENCE | QUEUES)
-"""With these, a statement must write each row before it evaluates the next. A failure may leave gaps in a sequence."""
+"""Effects that force a statement to write each row before it evaluates the next.
+
+Sequences are exempt, because a failure is allowed to leave gaps in them.
+"""
 _OBSERVABLE: Final = WRITES | SETTING | CUSTOM_SETTING | SEQUENCE
 _LARGE_OBJECT: Final = READS | WRITES
 
@@ -101,12 +104,12 @@ def of_built_in(name: str, volatility: str) -> Effects:
 
 
 def declared(volatility: str) -> Effects:
-    """The effects of a user's function of which only its declaration is known."""
+    """The effects of a user-defined function, judged only by its declared volatility."""
     return UNKNOWN if volatility == "v" else SEES_SETTINGS | SNAPSHOT if volatility == "s" else 0
 
 
 def of_node(node: Any) -> Effects:
-    """The effects of one node, without those below it."""
+    """The effects of one node, excluding its children."""
     kind = type(node)
     if kind is not tree.Call:
         return _SEES_FORMATS if kind in (tree.IoCast, tree.VirtualScan, tree.CteScan) else 0
@@ -130,12 +133,12 @@ def summary(value: Any) -> Effects:
 
 
 def is_noticed(node: Any) -> bool:
-    """Whether a node is a call that must be made for exactly the rows that reach it."""
+    """Whether a node is a call that must run for exactly the rows that reach it."""
     return bool(of_node(node) & COUNTED)
 
 
 def has_effects(value: Any) -> bool:
-    """Whether such a call is under `value`."""
+    """Whether `value` contains a call that must run for exactly the rows that reach it."""
     return any(map(is_noticed, walk.nodes(value)))
 
 
@@ -155,7 +158,7 @@ def sees(value: Any, changes: Effects) -> bool:
 
 
 def conflict(stages: Iterable[Iterable[Any]]) -> bool:
-    """Whether the nodes of two stages change the same thing, so that the order of their calls shows."""
+    """Whether nodes in two different stages change the same state, so that their call order is observable."""
     earlier, drawn_earlier = 0, set[int | None]()
     for stage in stages:
         changes, drawn = 0, set[int | None]()
@@ -172,6 +175,6 @@ def conflict(stages: Iterable[Iterable[Any]]) -> bool:
 
 
 def _sequence_of(call: tree.Call) -> int | None:
-    """The sequence that a call changes. None: it may be any."""
+    """The oid of the sequence that a call changes, or None if it could be any sequence."""
     first = call.args[0] if call.args and call.proc < FIRST_USER_OID else None
     return first.value if isinstance(first, tree.Const) and isinstance(first.value, int) else None

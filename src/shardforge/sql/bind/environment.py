@@ -24,38 +24,41 @@ UNNAMED_SUBQUERY: Final = "unnamed_subquery"
 
 
 class BindSettings(TypeSettings, Protocol):
-    """The settings that the meaning of a statement depends on, beside the formats of values."""
+    """The settings that affect a statement's meaning, in addition to those for value formats."""
 
     replica: bool
-    """Whether the rules are those of a replica."""
+    """Whether rewrite rules fire as they do on a replica."""
 
     def get(self, name: str) -> str | None:
         """The value of a parameter; None for an unknown name."""
         ...
 
     def acting_role(self, catalog: CatalogSnapshot) -> Role:
-        """The current user as this catalog knows it."""
+        """The current user's role in this catalog snapshot."""
         ...
 
 
 class Variables(Protocol):
-    """The parameters and variables of a routine whose body is bound. A plan keeps them, so they keep no catalog."""
+    """The parameters and variables of the routine whose body is being bound.
+
+    Plans hold a reference to this object, so it must not hold a catalog snapshot.
+    """
 
     preferred: str
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
     collation: str | None
-    """The collation of the routine's arguments: "" for the default one, and None if no argument is a text."""
+    """The collation of the routine's arguments: "" for the default, and None if no argument is a string."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
-        """The value that a dotted name means."""
+        """Resolve a dotted name to a variable or one of its fields."""
         ...
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
-        """Whether `f.a` means the parameter `a`, even if a parameter `f` has such a field."""
+        """Whether `f.a` means the parameter `a`, even if there is a parameter `f` with a field `a`."""
         ...
 
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
-        """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""
+        """Apply the variable's collation to a parameter, if it differs from that of the routine's arguments."""
         ...
 
     def domain(self, index: int) -> int:
@@ -63,15 +66,15 @@ class Variables(Protocol):
         ...
 
     def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
-        """The domain that a field of a record has now; 0 for none. `checked`: only one whose rules it has passed."""
+        """The current domain of a record's field, or 0. With `checked`, only a domain that the value has passed."""
         ...
 
     def relation(self, name: str) -> tuple[int, int] | None:
-        """(index of the parameter that holds the rows, their type) of a transition table."""
+        """(index of the parameter that holds the rows, row type) of a transition table."""
         ...
 
     def field_collations(self, index: int) -> tuple[str, ...]:
-        """The collation of each field of a parameter that is a record; none if all have that of their type."""
+        """The collation of each field of a record parameter. Empty if all fields have their type's collation."""
         ...
 
     def fields(self, index: int, catalog: CatalogSnapshot) -> tuple[tuple[str, int, int], ...] | None:
@@ -81,36 +84,44 @@ class Variables(Protocol):
 
 @dataclass(slots=True)
 class BindEnvironment:
-    """Everything that binding may depend on.
+    """Everything that binding can depend on.
 
-    `parameter_types` holds an oid for each `$n`, None or 0 where it is still to be inferred; the binder fills it and
-    lets it grow. `text` is the statement's own text, for the positions of errors ("" for stored text: no positions).
+    `parameter_types` holds an oid for each `$n`, or None or 0 if the type is still to be inferred. The binder fills in
+    and extends the list. `text` is the statement's source, used for error positions. It is "" for stored text, whose
+    errors have no positions.
     """
 
     catalog: CatalogSnapshot
     search_path: Sequence[str] = ("public",)
     settings: BindSettings = SESSIONLESS
-    """The session's settings, which also say whose policies apply. Stored text is bound without a session."""
+    """The session's settings, which also determine whose policies apply. Stored text is bound without a session."""
     defines: bool = False
     """Whether the statement is a definition that will not run. No policies or rules apply to it."""
     parameter_types: list[int | None] = field(default_factory=list)
     parameter_domains: dict[int, int] = field(default_factory=dict)
-    """The domains (or arrays over them) that clients are told instead of the types below, by the parameter from 0."""
+    """The domains (or arrays of domains) reported to clients instead of the base types, by zero-based
+    parameter index.
+    """
     text: str = ""
     kept_literals: set[int] | None = None
-    """Set while the parameters are literals taken out of the text: the binder adds those (from 0) that must go back in,
-    because their meaning is not that of their type's input function alone."""
+    """Set when the parameters are literals extracted from the text.
+
+    The binder adds the zero-based indexes of those that must be put back, because their type's input function alone
+    does not determine their meaning.
+    """
     cell_readers: list[tuple[CellReader, Cells] | None] | None = None
-    """Set while the cells of each long VALUES become a parameter. The binder adds each one's reader and value, and
-    None for a list that it binds row by row."""
+    """Set when each long VALUES list is passed as one parameter.
+
+    The binder appends each list's reader and cells, or None for a list that it binds row by row.
+    """
     keep_conversions: bool = False
-    """Whether conversions of constants stay as written, for text that people read, instead of being done now."""
+    """Whether casts of constants are preserved instead of folded, for text that is displayed to users."""
     postgresql_version: int = 0
     """The version that the database reports, for stored text that is bound without a catalog and then evaluated."""
     meanings: Meanings | None = None
     """The binder records the meaning of each node here, unless this is None."""
     grouping_keys: set[int] | None = None
-    """The binder adds the constraints of the primary keys that determine columns beside GROUP BY; None: nobody asks."""
+    """If not None, the binder adds the primary key constraints on which ungrouped columns functionally depend."""
     variables: Variables | None = None
     """Set while the body of a routine is bound."""
     needs: Needs = field(default_factory=Needs)
@@ -118,11 +129,12 @@ class BindEnvironment:
     """The tables whose policies are being bound."""
     last_column: int = 0
     last_cte: int = 0
-    """The numbers that are taken already, where the result will become a part of another statement."""
+    """The last ids already in use, for when the result will be embedded in another statement."""
 
     def for_definition(self, meanings: Meanings | None = None) -> BindEnvironment:
-        """A copy that binds a view, a rule, a policy or a body only to learn what its names mean.
+        """A copy for binding a view, rule, policy or routine body only to resolve its names.
 
-        The result must not run: it has no policies. Those apply when a statement uses the definition.
+        The bound result must not be executed, because it has no row security policies. Those are applied when a
+        statement uses the definition.
         """
         return replace(self, meanings=meanings, defines=True)

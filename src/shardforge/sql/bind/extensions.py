@@ -16,8 +16,8 @@ _STORED: Final = re.compile(rf"(?:{STORED_EXTENSION}|{STORED_NEWER})(\d+)".repla
 
 
 def sources(shared: Shared, name: Sequence[str]) -> frozenset[str]:
-    """PostgreSQL's own ("") and the extensions in whose objects a possibly qualified name is looked up."""
-    catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    """The sources in which to look up a possibly qualified name: core PostgreSQL ("") and extensions."""
+    catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
     if catalog is None or shared.is_stored:
         return STORED if len(name) == 1 or name[-2] == "pg_catalog" else EVERY
     if len(name) == 1:
@@ -26,12 +26,12 @@ def sources(shared: Shared, name: Sequence[str]) -> frozenset[str]:
 
 
 def stored_type_name(name: Sequence[str]) -> int:
-    """The user's type that stored text spells by its oid; 0 for any other name."""
+    """The oid of the user-defined type that stored text names by oid; 0 for any other name."""
     found = stored_type(name[-1]) if len(name) == 2 and name[0] == "pg_catalog" else None
     return 0 if found is None else found.oid
 
 
 def stored_name(name: Sequence[str]) -> int:
-    """The newer function or the object of an extension that stored text spells by its oid; 0 for any other name."""
+    """The oid of the post-15 function or extension object that stored text names by oid; 0 for any other name."""
     found = _STORED.fullmatch(name[-1]) if len(name) == 2 and name[0] == "pg_catalog" else None
     return 0 if found is None else int(found[1])

@@ -1,7 +1,7 @@
-"""Inheritance trees (INHERITS): their members, and a table as a statement changes it with its descendants.
+"""Lists the members of inheritance trees (INHERITS), and describes a table together with its descendants.
 
-Children may have columns that their parent has not. `whole_table` has these as well, hidden, so that a row that is
-found can be written again.
+Children can have columns that their parent lacks. `whole_table` includes these as hidden columns, so that a statement
+on the parent can read a child's row and write it back in full.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from shardforge.sql.types.registry import is_row_type
 
 
 def children_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
-    """The tables that inherit from a table themselves."""
+    """The direct children of a table."""
     found = map(catalog.table_by_id, () if table.inheritance is None else table.inheritance.children)
     return [child for child in found if child is not None]
 
 
 def has_children(table: Table) -> bool:
-    """Whether other tables inherit from it."""
+    """Whether other tables inherit from this table."""
     return table.inheritance is not None and bool(table.inheritance.children)
 
 
 def is_private(catalog: CatalogSnapshot, table: Table, session_path: Sequence[str]) -> bool:
-    """Whether a table is a temporary one of another session, whose rows this session does not see in its parent."""
+    """Whether a table is another session's temporary table, whose rows are invisible through its parent."""
     schema = catalog.schema_by_id(table.schema_id)
     return schema is not None and schema.temporary_session != 0 and schema.name not in session_path
 
@@ -49,7 +49,7 @@ def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int
 
 
 def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
-    """The types whose values a table's row may stand for: those of its parents, nearest first, or its type (OF)."""
+    """The types that a table's row type converts to: those of its ancestors, nearest first, or its OF type."""
     table = catalog.row_type(type_oid) if catalog is not None and is_row_type(type_oid) else None
     if catalog is None or not isinstance(table, Table):
         return []
@@ -60,10 +60,10 @@ def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
 
 
 def origin_of_check(catalog: CatalogSnapshot | None, table: Table, expression: str) -> Table:
-    """The farthest ancestor that hands a CHECK down to a table, or the table itself."""
+    """The most distant ancestor from which a table inherits a CHECK, or the table itself."""
     if catalog is None or table.inheritance is None:
         return table
-    names = {check.name for check in table.checks if check.expression == expression}  # a parent may spell it otherwise
+    names = {check.name for check in table.checks if check.expression == expression}  # a parent's text can differ
     for parent in filter(None, map(catalog.table_by_id, table.inheritance.parents)):
         for check in parent.checks:
             if (check.name in names or check.expression == expression) and not check.no_inherit:
@@ -78,9 +78,9 @@ def attnums_by_name(table: Table, other: Table) -> dict[int, int]:
 
 
 def members(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[Table, dict[int, int]]]:
-    """The tables that hold the rows of a table with children: (each, its attnums by those of `table`).
+    """Yield a table and each descendant, with a map from the attnums of `table` to that member's attnums.
 
-    `table` may be a `whole_table`.
+    `table` can be a result of `whole_table`.
     """
     own = catalog.table_by_id(table.id)
     assert own is not None, "the table is there"
@@ -103,7 +103,7 @@ def _others(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[int, Table
 
 
 def whole_table(catalog: CatalogSnapshot, table: Table) -> Table:
-    """A table with children as it is changed with them: with their columns, and with `OWNER_COLUMN` at the end."""
+    """Extend a parent table with its descendants' columns and a final `OWNER_COLUMN`, for use as a DML target."""
     added = [
         Column(number, f"({child.id}.{column.id})", column.type_oid, hidden=True)
         for number, child, column in _others(catalog, table)

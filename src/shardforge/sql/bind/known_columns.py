@@ -1,6 +1,7 @@
-"""The columns of tables, views and composite types under the names by which a definition knows them.
+"""Gives the columns of tables, views and composite types the names that a stored definition has for them.
 
-A column that is newer than the definition has an empty name. So no name and no `*` finds it, but a whole row has it.
+A column added after the definition was created gets an empty name. It matches neither a name nor `*`, but it is part of
+a whole-row reference.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from shardforge.sql.catalog.descriptors import RowType, fields_of
 
 
 def name_columns(definition: Definition, row: RowType, columns: Sequence[RangeColumn]) -> list[RangeColumn | None]:
-    """Give columns their known names. Return them in the places that they had, with None for a dropped one."""
+    """Rename columns to the definition's names. Returns them in their original positions, None if dropped."""
     by_number = {}
     shown = (column for column in columns if not column.hidden)
     for own, name, column in zip(fields_of(row), definition.names_of(row), shown, strict=True):
@@ -25,7 +26,7 @@ def name_columns(definition: Definition, row: RowType, columns: Sequence[RangeCo
 
 
 def known_row(definition: Definition, relation: RowType, row: Visible) -> Visible:
-    """A row at hand under the known names."""
+    """`row` with its columns renamed to the definition's names."""
     if not definition.has_bindings:
         return row
     columns = [replace(column, id=None, expression=None, source=column) for column in row.columns]
@@ -34,7 +35,7 @@ def known_row(definition: Definition, relation: RowType, row: Visible) -> Visibl
 
 
 def known_places(item: RangeItem) -> list[RangeColumn | None]:
-    """The columns of a FROM item in the places that the names of an alias count."""
+    """The columns of a FROM item in the positions to which a column alias list applies."""
     if item.places is not None:
         return item.places
     if not isinstance(item, JoinItem):
@@ -47,7 +48,7 @@ def known_places(item: RangeItem) -> list[RangeColumn | None]:
 
 
 def source_names(select: Node, below: RowType) -> tuple[str, list[str]]:
-    """The names that a query over one relation has for it, and for each of its columns."""
+    """The names that a single-relation query uses for the relation and for each of its columns."""
     source = select["fromClause"][0]["RangeVar"]
     alias = source.get("alias", {})
     given = [item["String"]["sval"] for item in alias.get("colnames", [])]
@@ -55,7 +56,7 @@ def source_names(select: Node, below: RowType) -> tuple[str, list[str]]:
 
 
 def source_row(select: Node, below: RowType, row: Visible) -> Visible:
-    """A row of that relation as the query of a view or policy sees it. Reading it takes no right of the user."""
+    """A row of `below` as the query of a view or policy sees it. The user needs no privilege to read it."""
     alias, names = source_names(select, below)
     columns = [
         RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)

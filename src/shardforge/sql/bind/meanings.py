@@ -1,6 +1,6 @@
-"""Records the binder's result for each node of a parse tree, for printers that spell out its meaning.
+"""Records the binder's result for each node of a parse tree, for printing definitions in resolved form.
 
-Nodes and expressions are found by identity, so the caller must keep the parse tree alive and must not share it.
+Nodes and expressions are keyed by identity, so the caller must keep the parse tree alive and must not share it.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ class Referent(NamedTuple):
 
 @dataclass(slots=True)
 class Meanings:
-    """The binder's findings. The keys are the id() of a node without its wrapper: of `node["A_Expr"]`, not `node`."""
+    """The binder's results. Keys are the id() of an unwrapped node: of `node["A_Expr"]`, not of `node`."""
 
     values: dict[int, Expression] = field(default_factory=dict)
-    """The expression of each expression node, before its place asked for another type."""
+    """The bound form of each expression node, before its context coerced it to another type."""
     conversions: dict[int, tuple[Expression, Expression]] = field(default_factory=dict)
     """Each expression with the result of its first conversion, by the expression's id()."""
     referents: dict[int, Referent] = field(default_factory=dict)
     """The referent of each ColumnRef that is not a variable."""
     stars: dict[int, list[Referent]] = field(default_factory=dict)
-    """The columns that the `*` of a ColumnRef stands for."""
+    """The columns that the `*` of a ColumnRef expands to."""
     qualified: dict[int, list[list[str]]] = field(default_factory=dict)
-    """The qualified names for a bare name or a `*` of a new definition, where there are such."""
+    """The qualified names, where available, for an unqualified name or a `*` in a new definition."""
     fields: dict[int, list[str]] = field(default_factory=dict)
-    """The fields that the `*` of an A_Indirection stands for."""
+    """The fields that the `*` of an A_Indirection expands to."""
     relations: dict[int, Any] = field(default_factory=dict)
-    """The catalog's object of each RangeVar that names no WITH query."""
+    """The catalog object of each RangeVar that does not name a WITH query."""
     using: dict[int, list[str]] = field(default_factory=dict)
     """The columns that each JoinExpr merges."""
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)
     """The function of each FuncCall, unless it is a cast or selects a field."""
     listed: dict[int, list[bool]] = field(default_factory=dict)
-    """For each member of an IN list, whether it has gone into the array."""
+    """For each member of an IN list, whether it was put into the array."""
     replacements: dict[int, Node] = field(default_factory=dict)
     """The expression node that was bound instead of a node."""
     items: dict[int, RangeItem] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""The errors for unknown names, with hints at the columns or tables that may have been meant.
+"""Builds the errors for unknown names, with hints that suggest similar columns or tables.
 
 Source: PostgreSQL 15, src/backend/parser/parse_relation.c (errorMissingColumn, errorMissingRTE,
 updateFuzzyAttrMatchState).
@@ -12,11 +12,11 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.scope import Scope
 
 DISTANCE_MAX: Final = 3
-"""A name that differs in more characters was not meant."""
+"""Maximum edit distance of a suggested name."""
 
 
 def missing_column(scope: Scope, name: str, location: int | None, *, qualifier: str | None = None) -> QueryError:
-    """42703, with a hint when a column of that name, or of a like one, is in the query."""
+    """Error 42703, with a hint if the query has a column of the same or a similar name."""
     shown = f'column "{name}"' if qualifier is None else f"column {qualifier}.{name}"
     hint = _hint(scope, name, qualifier)
     return scope.shared.error(f"{shown} does not exist", "42703", location, hint=hint)
@@ -44,14 +44,14 @@ def _hint(scope: Scope, name: str, qualifier: str | None) -> str:
                 if distance < nearest:
                     nearest, found = distance, [f'"{visible.alias}.{column.name}"']
                 elif distance == nearest and len(found) == 2:
-                    nearest, found = distance - 1, []  # three are too many, so only a nearer one will do
+                    nearest, found = distance - 1, []  # a three-way tie, so require a closer match
                 elif distance == nearest <= DISTANCE_MAX:
                     found.append(f'"{visible.alias}.{column.name}"')
     return f"Perhaps you meant to reference the column {' or the column '.join(found)}." if found else ""
 
 
 def _distance(a: str, b: str, limit: int) -> int:
-    """Levenshtein distance, at least right when it is not above `limit`."""
+    """Levenshtein distance. The result is exact only up to `limit`."""
     if abs(len(a) - len(b)) > limit:
         return limit + 1
     row = list(range(len(b) + 1))

@@ -43,7 +43,7 @@ def _last_name(items: list[Node]) -> str | None:
 
 
 def _choose(node: Node) -> tuple[str | None, int]:
-    """(name, how sure: 2 a proper name, 1 a type's name, 0 none)"""
+    """Return (name, strength): 2 for a proper name, 1 for a fallback such as a type name, 0 for no name."""
     for kind, inner in node.items():
         if kind == "ColumnRef":
             found = _last_name(inner["fields"])

@@ -1,7 +1,8 @@
-"""The map of each partitioned table, made once and shared by all plans.
+"""Caches the `PartitionMap` of each partitioned table, which all plans share.
 
-Invariant: a commit that changes the bounds below a table also changes that table's `partitions` or `partitioning`. So a
-plan that has read the table's descriptor need not depend on the partitions that it does not use.
+Invariant: a commit that changes the partition bounds under a table also changes that table's `partitions` or
+`partitioning`. A plan that depends on the table's descriptor therefore need not depend on the partitions that it does
+not use.
 """
 
 from __future__ import annotations
@@ -15,20 +16,23 @@ from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 MAPS_MAX: Final = 4096
-"""The oldest map goes when a database has more. So those of dropped tables go too."""
+"""Maximum number of cached maps per database.
+
+The oldest is evicted first, which also removes those of dropped tables.
+"""
 
 type Kept = Mapping[int, frozenset[int]]
-"""Some partitions of a tree: for each partitioned table on the way to them, those right below it."""
+"""The partitions that survive pruning: for each partitioned table above them, its surviving direct children."""
 
 
 class _Known(NamedTuple):
     table: Table
     overlay: int
-    """The version of the uncommitted snapshot that it was made of, in which the invariant may not hold yet; or 0."""
+    """Version of the uncommitted snapshot that the map was built from, where the invariant might not hold yet; or 0."""
     map: PartitionMap
 
     def is_of(self, table: Table, overlay: int) -> bool:
-        """Whether it was made of the same definition. Equal lists of partitions may come with other bounds."""
+        """Whether the map was built from the same definition. Equal partition lists can have different bounds."""
         known = self.table
         is_same = known.partitions is table.partitions and known.partitioning is table.partitioning
         return is_same and (known.version, self.overlay) == (table.version, overlay)
@@ -53,12 +57,12 @@ def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
 
 
 def has_own_actions(partition: Table) -> bool:
-    """Whether a partition has triggers, or foreign keys that the table above it lacks."""
+    """Whether a partition has triggers, or foreign keys that its parent lacks."""
     return bool(partition.triggers) or any(not key.parent for key in partition.foreign_keys)
 
 
 def any_has_own_actions(catalog: CatalogSnapshot, table: Table) -> bool:
-    """Whether a partition at any level `has_own_actions`. Plain partitions that hold rows cost nothing."""
+    """Whether a partition at any level `has_own_actions`. Leaf partitions without actions are never visited."""
     found = catalog.unrecorded().referring([table.id], _parent_unless_plain)
     return any(has_own_actions(one) or any_has_own_actions(catalog, one) for one in found if isinstance(one, Table))
 

@@ -1,7 +1,7 @@
-"""A partitioned table in FROM, or one that others inherit from: the rows of its parts, one after the other.
+"""Binds a partitioned table or an inheritance parent in FROM, as the concatenated rows of its member tables.
 
-A table with children is bound as the union of its members. A partitioned table stays one scan, until a plan replaces it
-by the partitions that it needs (`partitions_read`). Rights are those on the table that is named.
+An inheritance parent is bound as the union of its members. A partitioned table remains a single scan until the planner
+replaces it with the partitions that it needs (`partitions_read`). Privileges are checked on the named table only.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from shardforge.sql.types import oids
 
 
 def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
-    """The partitions right below a table."""
+    """The direct partitions of a table."""
     found = (catalog.table_by_id(oid) for oid in table.partitions)
     return [partition for partition in found if partition is not None]
 
@@ -53,7 +53,7 @@ def attnums_in(table: Table, partition: Table) -> dict[int, int]:
 
 
 def table_item(scope: Scope, table: Table, alias: str, node: Node) -> TableItem:
-    """A table in FROM, with its partitions or descendants unless ONLY is said."""
+    """The FROM item for a table, including its partitions or descendants unless ONLY is specified."""
     alone = (table.partitioning is None and not has_children(table)) or not node.get("inh")
     item = TableItem(table, alias) if alone else PartitionedItem(scope.shared, table, alias)
     item.compute = partial(with_virtual_columns, scope.shared, table)
@@ -84,18 +84,18 @@ class PartitionedItem(TableItem):
 
 
 class _Part(NamedTuple):
-    """A table that holds rows of another one."""
+    """A partition or child table that holds some of the named table's rows."""
 
     table: Table
     attnums: dict[int, int]
-    """Its own attnums, by those of the table that is named."""
+    """Maps the named table's attnums to this table's."""
     within: tuple[Within, ...]
 
 
 def partitions_read(
     catalog: CatalogSnapshot, scan: Scan, kept: Kept | None, new_column: Callable[[], ColumnId]
 ) -> Relation:
-    """The rows of all or of the `kept` partitions, in the place of a scan that is `spread`."""
+    """Expand a `spread` scan of a partitioned table into scans of all partitions, or of the `kept` ones."""
     leaves = list(_leaves(catalog, scan.table, kept))
     if not leaves:
         return replace(scan, spread=0)
@@ -125,7 +125,7 @@ type _Rows = tuple[Relation, tuple[ColumnId, ...]]
 
 
 class _Union:
-    """Makes the relation that has the `used` columns of a table from its parts."""
+    """Builds the relation that returns the `used` columns of a table from its parts."""
 
     def __init__(self, alias: str, used: Pairs, types: dict[int, int], new_column: Callable[[], ColumnId]) -> None:
         self._alias = alias
@@ -139,7 +139,7 @@ class _Union:
         return self._joined([self._scan(part) for part in parts], self._columns)
 
     def of_chosen(self, part: _Part) -> Relation:
-        """The only partition that a statement needs. It is read as a table of its own, so the fast paths apply."""
+        """Scan the only partition that a statement needs as an ordinary table, so that the fast paths apply."""
         if any(attnum > 0 and attnum not in part.attnums for _, attnum in self._used):
             return self.of([part])
         pairs = tuple((column, part.attnums[attnum] if attnum > 0 else attnum) for column, attnum in self._used)
@@ -162,7 +162,7 @@ class _Union:
         return Project(scan, tuple(outputs)), tuple(column for column, _ in outputs)
 
     def _joined(self, parts: Sequence[_Rows], columns: tuple[ColumnId, ...]) -> Relation:
-        """UNION ALL of the parts, as a tree that is not deep."""
+        """UNION ALL of the parts, as a balanced tree."""
         if len(parts) == 1:
             relation, given = parts[0]
             outputs = zip(columns, given, self._types, strict=True)

@@ -1,4 +1,4 @@
-"""Checks where aggregates, window functions and set-returning functions may stand.
+"""Checks that aggregates, window functions and set-returning functions appear only in clauses that allow them.
 
 Source: PostgreSQL 15, src/backend/parser/parse_agg.c (check_agglevels_and_constraints, transformWindowFuncCall),
 parse_func.c (check_srf_call_placement).
@@ -44,7 +44,7 @@ _SETS_ALLOWED = frozenset({"select", "order", "distinct_on", "group", "from_func
 
 
 def check_aggregate(home: Scope, location: int | None) -> None:
-    """42803 where the clause of the aggregate's own query level takes none."""
+    """Raise 42803 if the current clause of the aggregate's query level does not allow aggregates."""
     if home.clause in _AGGREGATES_ALLOWED:
         return
     place = CLAUSES[home.clause]
@@ -52,14 +52,14 @@ def check_aggregate(home: Scope, location: int | None) -> None:
 
 
 def check_window(scope: Scope, location: int | None) -> None:
-    """42P20 where the clause takes no window function."""
+    """Raise 42P20 if the current clause does not allow window functions."""
     if scope.clause not in _WINDOWS_ALLOWED:
         place = CLAUSES[scope.clause]
         raise scope.shared.error(f"window functions are not allowed in {place}", "42P20", location)
 
 
 def check_set_returning(scope: Scope, location: int | None) -> None:
-    """0A000 where the clause, or the construct around, takes no set."""
+    """Raise 0A000 if the current clause or enclosing construct does not allow set-returning functions."""
     if scope.srf_forbidden:
         raise scope.shared.error(
             f"set-returning functions are not allowed in {scope.srf_forbidden}",

@@ -1,4 +1,4 @@
-"""CALL: which procedure is meant, and its arguments. What is given for an OUT parameter is not evaluated.
+"""Binds CALL: resolves the procedure and its arguments. Arguments for OUT parameters are not evaluated.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformCallStmt), parse_func.c.
 """
@@ -25,14 +25,14 @@ from shardforge.sql.bind.typenames import strings
 
 @dataclass(frozen=True, slots=True)
 class ProcedureCall:
-    """A CALL: values for the parameters, OUT ones included, in the order in which they are declared."""
+    """A bound CALL. It has a value for each parameter, including OUT parameters, in declaration order."""
 
     oid: int
     arguments: tuple[Expression, ...]
     given: tuple[int, ...]
     """The offset of each parameter's argument; -1 where it takes its default."""
     collation: str
-    """The collation of the texts in its body, as `Call.collation`."""
+    """The collation of strings in the procedure's body, as in `Call.collation`."""
 
 
 def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:

@@ -1,7 +1,8 @@
-"""The rights that a statement takes, noted while it is bound.
+"""Collects the privileges that a statement requires while it is being bound.
 
-What a view reads is its owner's to read; a statement over the view takes rights on the view alone. Stored expressions
-of a table (defaults, checks, index keys) take none.
+The relations that a view reads are checked against the view's owner. A statement that uses the view needs privileges
+only on the view. A table's stored expressions (defaults, checks, index keys) require no privileges.
+
 Source: PostgreSQL 15, src/backend/parser/parse_relation.c (markRTEForSelectPriv), executor/execMain.c.
 """
 
@@ -31,59 +32,59 @@ FOR_SUPERUSERS: Final = {
     *("_pg_foreign_data_wrappers", "_pg_foreign_servers", "_pg_foreign_table_columns", "_pg_foreign_tables"),
     *("_pg_user_mappings", "sql_parts", "transforms"),
 }
-"""Catalog tables that others may not read."""
+"""Catalog tables that only superusers can read."""
 
 
 @dataclass(slots=True, eq=False)
 class Needs:
-    """The rights noted so far."""
+    """The required privileges collected so far."""
 
     role: int = 0
-    """The owner of the view whose query is bound; 0: none."""
+    """The owner of the view whose query is being bound, or 0 for the current user."""
     _off: int = 0
     _relations: dict[tuple[int, int, str], set[int]] = field(default_factory=dict)
-    """(role, relation, right): the columns."""
+    """The columns needed for each (role, relation, privilege)."""
     _others: dict[Need, None] = field(default_factory=dict)
 
     def relation(self, oid: int, right: str) -> None:
-        """A right on a relation, or on those of its columns that are noted besides."""
+        """Require a privilege on a relation, or on those of its columns that are recorded separately."""
         if not self._off:
             self._relations.setdefault((self.role, oid, right), set())
 
     def column(self, oid: int, attnum: int, right: str = "r") -> None:
-        """A right on a column; the hidden ones take none."""
+        """Require a privilege on a column. Hidden columns need none."""
         if oid > 0 < attnum and not self._off:
             self._relations.setdefault((self.role, oid, right), set()).add(attnum)
 
     def system_column(self, oid: int, attnum: int) -> None:
-        """SELECT on the whole table: `xmin` and `ctid` are made of columns that the role may not be allowed to read."""
+        """Require SELECT on the whole table, since `xmin` and `ctid` derive from columns that might be restricted."""
         if oid > 0 and not self._off:
             self._relations.setdefault((self.role, oid, "r"), set()).add(attnum)
 
     def catalog_table(self, found: VirtualTable) -> None:
-        """SELECT on a catalog table."""
+        """Require SELECT on a catalog table."""
         if not self._off:
             self._others[Need("s" if found.name in FOR_SUPERUSERS else "c", found.id, "r", role=self.role)] = None
 
     def routine(self, oid: int) -> None:
-        """EXECUTE on a function or procedure. The current user needs it even inside a view."""
+        """Require EXECUTE on a function or procedure. The current user needs it even inside a view."""
         if not self._off:
             self._others[Need("f", oid, "X")] = None
 
     def schema(self, oid: int) -> None:
-        """USAGE of a schema that a name begins with."""
+        """Require USAGE on a schema that qualifies a name."""
         if not self._off:
             self._others[Need("n", oid, "U", role=self.role)] = None
 
     def include(self, other: Needs) -> None:
-        """What another statement needs, which has become a part of this one."""
+        """Add the requirements of another statement that has been embedded in this one."""
         for key, columns in other._relations.items():
             self._relations.setdefault(key, set()).update(columns)
         self._others.update(other._others)
 
     @contextmanager
     def none(self) -> Iterator[None]:
-        """Note no needs inside the block."""
+        """Record no requirements inside the `with` block."""
         self._off += 1
         try:
             yield
@@ -92,7 +93,7 @@ class Needs:
 
     @contextmanager
     def in_view(self, view: View) -> Iterator[None]:
-        """Note the needs inside the block for the view's owner, or with security_invoker for the current user."""
+        """Inside the `with` block, check against the view's owner, or the current user with security_invoker."""
         before = self.role
         self.role = 0 if view.has_option("security_invoker") else view.owner
         try:
@@ -101,11 +102,11 @@ class Needs:
             self.role = before
 
     def reads(self, oid: int) -> bool:
-        """Whether SELECT on a relation has been noted for the role that the statement is bound as."""
+        """Whether SELECT on a relation has been recorded for the role in effect."""
         return (self.role, oid, "r") in self._relations
 
     def listed(self) -> tuple[Need, ...]:
-        """The noted needs, with those of the statement itself first."""
+        """The recorded requirements, with those of the current user first."""
         relations = (
             Need("r", oid, right, frozenset(columns), role) for (role, oid, right), columns in self._relations.items()
         )

@@ -1,7 +1,8 @@
-"""Functions of the database's own among the candidates of a call, by the search path.
+"""Resolves a call among built-in and user-defined functions, following the search path.
 
-A function hides those of later schemas that take the same arguments; pg_catalog comes first unless the path names it.
-The functions that PostgreSQL 16 to 18 added count only for a call that no other function fits.
+A function hides those with the same argument types in later schemas. pg_catalog comes first unless the path lists it.
+Functions added in PostgreSQL 16 to 18 are considered only if no other function matches the call.
+
 Source: PostgreSQL 15, src/backend/catalog/namespace.c (FuncnameGetCandidates).
 """
 
@@ -43,9 +44,9 @@ _NEWER: Final = frozenset({pgdata.NEWER})
 
 
 def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
-    """The row of pg_proc of a function, PostgreSQL's or the database's own."""
+    """The pg_proc row of a built-in or user-defined function."""
     found = pgdata.proc_by_oid(oid)
-    catalog: Any = shared.catalog  # stored text is also read without one
+    catalog: Any = shared.catalog  # stored text can be bound without a catalog
     if found is not None or catalog is None:
         return found
     known = catalog.routines.get(oid)
@@ -53,13 +54,13 @@ def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
 
 
 def declared_row(catalog: CatalogSnapshot | None, row: pgdata.ProcRow) -> pgdata.ProcRow:
-    """A function's row with the domains of its parameters, in place of their base types."""
+    """A function's row with the declared domains of its parameters instead of their base types."""
     known = None if catalog is None else catalog.routines.get(row.oid)
     return row if known is None else row_of(known.routine, declared=True)
 
 
 def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
-    """The database's own operators of that name in the schema that is named, or on the search path."""
+    """The user-defined operators of this name in the named schema, or on the search path."""
     catalog: Any = scope.shared.catalog
     found = [] if catalog is None else catalog.routines.operators(names[-1])
     if not found:
@@ -69,7 +70,7 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
 
 
 def operators_on_path(scope: Scope, names: Sequence[str], kind: str) -> Iterator[OperatorCandidate]:
-    """All operators of that name and `oprkind`, in the order of their schemas. Hidden ones are among them."""
+    """All operators of this name and `oprkind` in search path order, including shadowed ones."""
     own = scope.shared.catalog.routines.operators(names[-1])
     for schema_id, among in _path(scope, names):
         yield from shipped_operators(names[-1], kind, among)
@@ -79,7 +80,7 @@ def operators_on_path(scope: Scope, names: Sequence[str], kind: str) -> Iterator
 def functions_on_path(
     scope: Scope, name: Sequence[str], count: int, names: tuple[str, ...], *, expand: bool
 ) -> Iterator[FunctionCandidate]:
-    """All functions that a call could use, in the order of their schemas. Hidden ones are among them."""
+    """All candidate functions for a call in search path order, including shadowed ones."""
     own = scope.shared.catalog.routines.named(name[-1])
     for schema_id, among in _path(scope, name):
         usable = (candidate(one.row, count, names, expand=expand) for one in own if one.routine.schema_id == schema_id)
@@ -88,7 +89,7 @@ def functions_on_path(
 
 
 def _path(scope: Scope, name: Sequence[str]) -> Iterator[tuple[int, frozenset[str]]]:
-    """The schemas in which a name is looked up: the oid of each, or 0, and the sources of its built-in objects."""
+    """For each schema searched for a name, yield its oid (or 0) and the sources of its built-in objects."""
     catalog: CatalogSnapshot = scope.shared.catalog
     for entry in _schemas(scope, name):
         schema = catalog.schema_by_name(entry)
@@ -96,7 +97,7 @@ def _path(scope: Scope, name: Sequence[str]) -> Iterator[tuple[int, frozenset[st
 
 
 def operator_by_oid(catalog: CatalogSnapshot, name: str, oid: int) -> pgdata.OperatorRow | None:
-    """An operator of that name, PostgreSQL's or the database's own."""
+    """The built-in or user-defined operator with this name and oid."""
     if (row := pgdata.operator_by_oid(oid)) is not None:
         return row
     return next((operator_row(*own) for own in catalog.routines.operators(name) if own[1].oid == oid), None)
@@ -106,12 +107,12 @@ def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     path = list(scope.shared.env.search_path)
     if len(name) > 1:
         return [real_schema_name(name[-2], path)]
-    path = [entry for entry in path if not entry.startswith(TEMPORARY_PREFIX)]  # else they could stand in for others
+    path = [entry for entry in path if not entry.startswith(TEMPORARY_PREFIX)]  # else they could shadow other objects
     return path if "pg_catalog" in path else ["pg_catalog", *path]
 
 
 def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidate | Ambiguous | Missing:
-    """The function that the former spelling names by its oid."""
+    """The function that text in the old storage format names by oid."""
     catalog, row = scope.shared.catalog, proc_row(scope.shared, oid)
     found = None if row is None else candidate(row, len(actual), (), expand=False)
     if found is None:
@@ -131,7 +132,7 @@ def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidat
 def resolve(
     scope: Scope, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
 ) -> FunctionCandidate | Ambiguous | Missing:
-    """The function that a call means. The schema that `name` may begin with exists."""
+    """Resolve a call to a function. If `name` is qualified, its schema must exist."""
     if scope.shared.definition.is_fixed:
         found = _recalled(scope.shared, name, actual, names, expand=expand)
     else:
@@ -150,7 +151,7 @@ def record_call(
     *,
     expand: bool,
 ) -> None:
-    """Note the right that a call needs, and tell a new definition of its function."""
+    """Record the privilege that a call requires, and record its function in a new definition."""
     if found.row.oid >= FIRST_USER_OID or found.row.oid in pgdata.EXTENSION_OIDS:
         shared.env.needs.routine(found.row.oid)
     shared.definition.record(Binding(Sort.FUNCTION, tuple(name), actual, _details(names, expand), found.row.oid))
@@ -163,7 +164,7 @@ def _details(names: tuple[str, ...], expand: bool) -> tuple[str, ...]:
 def _recalled(
     shared: Shared, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
 ) -> FunctionCandidate | Ambiguous | Missing:
-    """The function that a call has meant. After ALTER TABLE has changed a type, it is one of the same name."""
+    """The function that a stored call was bound to, or another overload if ALTER TABLE has changed a type."""
     known = shared.definition.recall(Sort.FUNCTION, name, actual, _details(names, expand))
     if known is not None:
         row = proc_row(shared, known.oid)
@@ -176,7 +177,7 @@ def _recalled(
 
 
 def _siblings(shared: Shared, oid: int) -> Sequence[pgdata.ProcRow]:
-    """A function, and the others of its name in its schema or extension."""
+    """A function and its overloads in the same schema or extension."""
     own, row = shared.routine(oid), pgdata.proc_by_oid(oid)
     if own is None:
         return () if row is None else pgdata.procs_named(row.proname, frozenset({pgdata.source_of(oid)}))
@@ -198,7 +199,7 @@ def _resolve_as_in_15(
         built_in = resolve_function(wanted, actual, names, expand, among)
         if built_in is MISSING and stored is not None:  # ALTER TABLE has changed the type of an argument
             return resolve_function(wanted, actual, names, expand)
-        if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 has stored some WHEN as it was typed
+        if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 stored some WHEN clauses verbatim
             return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for one in functions_on_path(scope, name, len(actual), names, expand=expand):
@@ -207,7 +208,7 @@ def _resolve_as_in_15(
     found = choose(actual, list(by_types.values()))
     if found is not MISSING:
         return found
-    # A child table's row may stand for its parent's.
+    # A child table's row can be passed where its parent's row type is expected.
     taken = [[given, *ancestor_types(catalog, given)] for given in actual]
     fitting = [
         one

@@ -1,8 +1,9 @@
-"""Row security: the conditions that a table's policies put on the rows that a statement reads and writes.
+"""Applies row-level security: the conditions that a table's policies impose on rows read and written.
 
-What is read passes the USING of the policies for the command, before any condition of the statement's own. New rows
-are tested before they are stored. A view reads as its owner, and so by the policies for that role.
-It fails closed: only an environment that says `defines` gets the rows of such a table without asking for whom.
+Rows that are read must pass the USING expressions of the command's policies, before any of the statement's own
+conditions. New rows are checked before they are stored. A view reads as its owner, so the owner's policies apply. The
+check fails closed: only an environment with `defines` set can bind such a table without a known user.
+
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_row_security_policies).
 """
 
@@ -27,15 +28,16 @@ from shardforge.sql.types import oids
 
 
 def limits(scope: Scope, table: Table) -> Access | None:
-    """The rights of the role that a table is read or written as, where its policies hold for that one.
+    """The privileges of the role that accesses a table, or None if the table's policies do not apply to it.
 
-    Raises: 42501 when `row_security` is off and they do, or when the environment has no user and does not ignore them.
+    Raises: 42501 if policies apply while `row_security` is off, or if the environment has neither a user nor `defines`
+    set.
     """
     env = scope.shared.env
     if not table.row_security or env.defines:
         return None
     if env.settings is SESSIONLESS:
-        raise QueryError(f'table "{table.name}" has row-level security, and no user is known to apply it for', "42501")
+        raise QueryError(f'table "{table.name}" has row-level security, but the current user is unknown', "42501")
     role = env.catalog.role_by_id(env.needs.role) if env.needs.role else env.settings.acting_role(env.catalog)
     found = limited_by(env.catalog, table, role)
     if found is not None and env.settings.get("row_security") == "off":
@@ -68,7 +70,7 @@ def existing_row(scope: Scope, table: Table, row: Visible, command: str, who: st
 
 @contextmanager
 def as_reader_of(scope: Scope, views: Sequence[View]) -> Iterator[None]:
-    """Bind a change through views with the rights of the innermost view's owner."""
+    """Bind DML on views with the privileges of the innermost view's owner."""
     if not views:
         yield
         return
@@ -77,7 +79,7 @@ def as_reader_of(scope: Scope, views: Sequence[View]) -> Iterator[None]:
 
 
 def names_columns(node: Any) -> bool:
-    """Whether some clauses of a statement look at columns."""
+    """Whether the given clauses contain a column reference."""
     if isinstance(node, list):
         return any(map(names_columns, node))
     return isinstance(node, dict) and ("ColumnRef" in node or any(map(names_columns, node.values())))
@@ -94,7 +96,7 @@ def _tests(
     scope: Scope, table: Table, row: Visible, access: Access, command: str, *, existing: bool, who: str = "new"
 ) -> Iterator[RowTest]:
     found = policies_for(table, access, command)
-    by_using = existing or command == "r"  # WITH CHECK of a policy FOR ALL does not say what may be read
+    by_using = existing or command == "r"  # WITH CHECK of a FOR ALL policy does not govern reads
     place = f'{" (USING expression)" if existing else ""} for table "{table.name}"'
 
     def condition(policy: Policy) -> Expression:
@@ -117,7 +119,7 @@ def _all(conditions: list[Expression]) -> Expression:
 
 
 def _bound(scope: Scope, table: Table, row: Visible, query: View | None) -> Expression:
-    """The condition of a policy over a row of its table; true where it has none."""
+    """Bind a policy's condition over a row of its table. A missing condition is true."""
     if query is None:
         return Const(True, oids.BOOL)
     select = select_of(query)
@@ -127,7 +129,7 @@ def _bound(scope: Scope, table: Table, row: Visible, query: View | None) -> Expr
 
 @contextmanager
 def _once(scope: Scope, table: Table) -> Iterator[None]:
-    """Raises: 42P17 for a policy that reads its own table under policies."""
+    """Raises: 42P17 if a policy reads its own table and would be applied recursively."""
     under_way = scope.shared.env.secured
     if table.id in under_way:
         raise QueryError(f'infinite recursion detected in policy for relation "{table.name}"', "42P17")

@@ -1,7 +1,8 @@
-"""Whether two expressions of a statement are the same, as GROUP BY, DISTINCT and ORDER BY ask.
+"""Compares two expressions of a statement for structural equality, as GROUP BY, DISTINCT and ORDER BY require.
 
-Each subquery gives its columns ids of their own. Two subqueries are the same when one becomes the other by giving its
-columns other ids. Source: PostgreSQL 15, src/backend/nodes/equalfuncs.c.
+Each subquery assigns fresh ids to its columns, so two subqueries are equal if they differ only in those ids.
+
+Source: PostgreSQL 15, src/backend/nodes/equalfuncs.c.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _MADE: Final = {
     (tree.Aggregate, "grouping"),
     (tree.Window, "calls"),
 }
-"""Fields of pairs that begin with the id of a column which the relation makes."""
+"""Fields that hold pairs whose first element is the id of a column that the relation defines."""
 _LISTED: Final = {
     (tree.Values, "columns"),
     (tree.FunctionScan, "columns"),
@@ -31,18 +32,18 @@ _LISTED: Final = {
     (tree.Cte, "columns"),
     (tree.Cte, "step_columns"),
 }
-"""Fields of nothing but such ids."""
+"""Fields that hold only ids of columns that the relation defines."""
 _USED: Final = {
     (tree.ColumnRef, "column"),
     (tree.OutputColumn, "column"),
     (tree.SetOperation, "left_columns"),
     (tree.SetOperation, "right_columns"),
 }
-"""Fields of ids of columns that another part of the statement makes."""
+"""Fields that hold ids of columns defined elsewhere in the statement."""
 
 
 def same(a: Any, b: Any) -> bool:
-    """Equality of expressions that tells 1.0 from 1.00."""
+    """Structural equality of expressions. It distinguishes 1.0 from 1.00."""
     if type(a) is not type(b):
         return False
     return repr(a) == repr(b) if a == b else _Renaming().alike(a, b)
@@ -56,7 +57,7 @@ class _Renaming:
         self._ctes: dict[int, int] = {}
 
     def alike(self, a: Any, b: Any) -> bool:
-        """Whether two parts of the trees are the same so far."""
+        """Whether two subtrees are equal, given the mapping built so far."""
         kind = type(a)
         if kind is not type(b):
             return False
@@ -79,7 +80,7 @@ class _Renaming:
         if field in _USED:
             return self._ids(a, b, made=False)
         if name == "outer" and kind is tree.Subquery:
-            return True  # it follows from the query
+            return True  # derived from the query
         if name == "name" and kind in (tree.Cte, tree.CteScan):
             if kind is tree.Cte:
                 self._ctes[a] = b

@@ -1,8 +1,9 @@
-"""Names in force: the columns and relations that an expression may use, level by level.
+"""Tracks the columns and relations that are in scope for an expression, per query level.
 
-A `Scope` is one query level. Its namespace holds what FROM brought so far; its parent is the enclosing query. A
-column is given its id when it is first used, so that a relation built afterwards yields only what is used. A
-reference that crosses levels is noted in every scope that it leaves (`outer`).
+A `Scope` is one query level. Its namespace holds the FROM items bound so far, and its parent is the enclosing query. A
+column gets its id on first use, so a relation that is built afterwards returns only the used columns. An outer
+reference is recorded in every scope that it crosses (`outer`).
+
 Source: PostgreSQL 15, src/backend/parser/parse_relation.c (ParseNamespaceItem).
 """
 
@@ -45,7 +46,7 @@ Node = dict[str, Any]
 Fields = tuple[tuple[str, int, int], ...]
 """The shape of a row value: (name, type, typmod) of each field."""
 FIRST_ROW_TYPE: Final = RECORD_OIDS.start
-"""Built-in types lie below this oid, so one comparison tells that a value brings no fields with collations."""
+"""Built-in types have lower oids, so one comparison shows that a value has no fields with collations."""
 
 
 class Shared:
@@ -55,43 +56,52 @@ class Shared:
         self.env = env
         self.catalog = env.catalog
         self.session_path = env.search_path
-        """The path that the statement began with. That of `env` is a view's while the view is bound."""
+        """The session's search path. `env.search_path` is replaced by a view's path while that view is being bound."""
         self._next_column = env.last_column
         self._next_cte = env.last_cte
         self.sites: dict[int, tuple[ColumnRef, int]] = {}
-        """Each ColumnRef with its location, by id(). Keeping the node keeps its id valid."""
+        """Each ColumnRef with its location, by id(). Holding the node keeps its id valid."""
         self.untyped: dict[int, tuple[Param, int]] = {}
-        """Parameters met whose type is not known yet, by id(), with their locations."""
+        """Parameter references whose type is not known yet, by id(), with their locations."""
         self.parameter_sites: dict[int, int] = {}
         self.literals: dict[int, tuple[Const, int]] = {}
         """Literals without a type yet, by id(), with their locations."""
         self.shapes: dict[ColumnId, Fields] = {} if env.meanings is None else env.meanings.shapes
         """Fields of columns whose values are anonymous rows."""
         self.collations: dict[ColumnId, str] = {}
-        """Collations of tables' columns that have been given one."""
+        """The collations of table columns that declare one."""
         self.input_collation = "" if env.variables is None else env.variables.collation or ""
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
-        """Whether collations may matter: COLLATE is met, a value has the order of a language, or two may conflict."""
+        """Whether collations might matter: the statement has COLLATE, a language collation, or two that could
+        conflict.
+        """
         self.has_view_domains = False
-        """Whether a view has a column of a domain. Only the view's query tells if its values have been checked."""
+        """Whether a view has a domain column. Only the view's query shows whether its values have been checked."""
         self.classifies = False
-        """Whether a function is called whose letters depend on the collation, or a user's function after a COLLATE."""
+        """Whether the statement calls a function whose character classes depend on the collation, or a user-defined
+        function after a collation was seen.
+        """
         self._collation = ""
-        """The first collation that was met."""
+        """The collation seen most recently."""
         self._row_types: frozenset[int] = frozenset()
-        """The row types whose fields were met."""
+        """The row types whose fields have been scanned for collations."""
         self.lost_fields: dict[tuple[object, int, int], str] = {}
-        """The texts in row literals that their columns can no longer read, by definition, row type and offset."""
+        """Fields of stored row literals that no longer parse as their column's type, by (definition, row
+        type, offset).
+        """
         self.base_casts: dict[int, Expression] = {}
-        """The values that were cast to their own type, by id(). That leaves no node, but drops their domain."""
+        """Values that were cast to their own type, by id(). Such a cast creates no node, but drops the domain."""
         self.ungrouped: dict[ColumnId, Expression] = {}
-        """The select list of each grouped query as it was written, where those casts can still be found."""
+        """The select list of each grouped query before grouping rewrote it, so that `base_casts` still matches."""
         self.listed_domains: dict[ColumnId, int] = {}
-        """The domains that column definition lists name, and those of subqueries that a user's operator may compare."""
+        """Domains from column definition lists, and of subquery columns that a user-defined operator might compare."""
         self.names_ctid = False
         self.silent = 0
-        """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
+        """Nesting depth of stored text.
+
+        While it is above 0, errors have no positions, since the client lacks the text.
+        """
         self.definition = BY_PATH
         """The definition of the node that is being bound."""
 
@@ -109,7 +119,7 @@ class Shared:
 
     @contextmanager
     def within(self, node: Node) -> Iterator[None]:
-        """Look names up by the definition of a node meanwhile."""
+        """Resolve names by a node's definition inside the `with` block."""
         before, self.definition = self.definition, definition_of(node)
         try:
             yield
@@ -117,21 +127,24 @@ class Shared:
             self.definition = before
 
     def recorded_row(self, value: Expression) -> RowType | None:
-        """The type of a row whose fields the definition knows by their numbers. An expression names its own columns."""
+        """The row type of `value`, if the definition tracks its fields by number.
+
+        A table expression does not track its own table's whole row, because it refers to those columns by name.
+        """
         is_own = self.definition.is_expression and isinstance(value, RowExpr) and value.whole
-        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        catalog: CatalogSnapshot | None = self.catalog  # stored text can be bound without a catalog
         if catalog is None or is_own or not self.definition.has_bindings:
             return None
         return catalog.row_type(value.type)
 
     def describe(self, value: Expression, domain: int) -> None:
-        """Note the domain that tells a parameter's type, if `value` is one whose type nothing has told before."""
+        """Record the domain to report as a parameter's type, if `value` is a parameter that is still untyped."""
         if domain and isinstance(value, Param) and value.type == oids.UNKNOWN:
             self.env.parameter_domains[value.index] = domain
 
     def use_schema(self, name: Sequence[str]) -> Schema | None:
-        """Note that a qualified name needs USAGE on its schema, and return that. Stored text needs none."""
-        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        """Require USAGE on the schema of a qualified name, and return the schema. Stored text needs no privilege."""
+        catalog: CatalogSnapshot | None = self.catalog  # stored text can be bound without a catalog
         if len(name) < 2 or name[-2] in ("", "pg_catalog") or self.is_stored or catalog is None:
             return None
         schema = catalog.schema_by_name(name[-2])
@@ -141,12 +154,12 @@ class Shared:
         return schema
 
     def new_column(self) -> ColumnId:
-        """A column id of this statement's own."""
+        """Allocate a column id that is unique within the statement."""
         self._next_column += 1
         return ColumnId(self._next_column)
 
     def new_cte(self) -> int:
-        """A number for a CTE."""
+        """Allocate a CTE number."""
         self._next_cte += 1
         return self._next_cte
 
@@ -165,33 +178,33 @@ class Shared:
         detail: str = "",
         hint: str = "",
     ) -> QueryError:
-        """An error at a place in the statement."""
+        """Build an error that points at a location in the statement."""
         return QueryError(message, sqlstate, detail=detail, hint=hint, position=self.position(location))
 
     def unsupported(self, what: str, location: int | None = None, *, hint: str = "") -> QueryError:
-        """0A000 at a place in the statement."""
+        """Build a 0A000 error that points at a location in the statement."""
         return self.error(f"{what} is not supported", "0A000", location, hint=hint)
 
     def reference(self, column: ColumnId, type_oid: int, typmod: int, location: int | None) -> ColumnRef:
-        """A reference whose place is remembered."""
+        """Create a column reference and record its location."""
         made = ColumnRef(column, type_oid, typmod)
         if location is not None:
             self.sites[id(made)] = (made, location)
         return made
 
     def collate(self, column: ColumnId, collation: str) -> None:
-        """Note the collation of a table's column."""
+        """Record the collation of a table column."""
         self.collations[column] = collation
         self.meet_collation(collation)
 
     def meet_collation(self, collation: str) -> None:
-        """Note that some value of the statement has a collation."""
+        """Record that some value in the statement has this collation."""
         if collation and collation != self._collation:
             self.by_language = self.by_language or bool(self._collation or order_of(collation))
             self._collation = collation
 
     def meet_type(self, type_oid: int) -> None:
-        """Note the collations of the fields of a row type, or of the array over one."""
+        """Record the field collations of a row type, or of an array of one."""
         if type_oid not in RECORD_OIDS or type_oid in self._row_types or self.catalog is None:
             return
         self._row_types |= {type_oid}
@@ -201,7 +214,7 @@ class Shared:
             self.meet_type(column.type_oid)
 
     def meet_routine(self, oid: int) -> None:
-        """Note the collations that a user's function declares for its results."""
+        """Record the collations that a user-defined function declares for its results."""
         routine = self.routine(oid)
         if routine is not None:
             self.meet_collation(self.domain_collation(routine.result_domain))
@@ -211,7 +224,7 @@ class Shared:
             self.classifies = self.classifies or bool(self._collation)
 
     def meet_variable(self, value: Expression) -> Expression:
-        """Note the collations of a routine's variable, of which `value` may be a field. Returns `value`."""
+        """Record the collations of a routine variable. `value` is the variable or a field of it, and is returned."""
         whole = value
         while isinstance(whole, FieldSelect):
             whole = whole.arg
@@ -224,8 +237,8 @@ class Shared:
         return value
 
     def routine(self, oid: int) -> Routine | None:
-        """A function of the database's own."""
-        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        """The user-defined function with this oid, or None."""
+        catalog: CatalogSnapshot | None = self.catalog  # stored text can be bound without a catalog
         found = None if catalog is None else catalog.routines.get(oid)
         return None if found is None else found.routine
 
@@ -235,12 +248,12 @@ class Shared:
         return None if routine is None else self.catalog.effects_of(routine)
 
     def domain_collation(self, oid: int) -> str:
-        """The collation of a domain, or of the array over one; "" for the oid 0."""
+        """The collation of a domain, or of an array of one; "" for oid 0."""
         domain = self.catalog.domain_by_id(oid) if oid and self.catalog is not None else None
         return "" if domain is None else domain.collation
 
     def record_collations(self, index: int) -> tuple[str, ...]:
-        """The collation of each field of a parameter that is a routine's record; none if all have their type's."""
+        """The field collations of a routine's record parameter. Empty if all fields have their type's collation."""
         return () if self.env.variables is None else self.env.variables.field_collations(index)
 
     def location_of(self, reference: ColumnRef) -> int | None:
@@ -251,7 +264,7 @@ class Shared:
 
 @dataclass(slots=True, eq=False)
 class RangeColumn:
-    """A column that a FROM item offers. `expression` is set for merged columns of JOIN USING."""
+    """A column of a FROM item. `expression` is set for the merged columns of JOIN USING."""
 
     name: str
     type: int
@@ -265,14 +278,14 @@ class RangeColumn:
     """The column that this one renames."""
     hidden: bool = False
     right: tuple[int, int] | None = None
-    """(relation, attnum) of the column on which reading this one takes a right, if not the one that it is."""
+    """The (relation, attnum) whose privilege is checked on a read, if it differs from this column."""
     collation: str = ""
     origin: tuple[int, Column] | None = None
-    """The table, view or composite type that a definition knows it from, and the column as it is today."""
+    """The oid of the table, view or composite type in which a definition tracks it, and the current column."""
     is_aliased: bool = False
 
     def record_use(self, definition: Definition) -> None:
-        """Tell a new definition that its text names this column."""
+        """Record in a new definition that its text references this column."""
         if self.origin is not None:
             definition.record_use(self.origin[0], self.origin[1].id)
         elif self.source is not None:
@@ -280,12 +293,12 @@ class RangeColumn:
 
 
 NO_RIGHT: Final = (0, 0)
-"""The `right` of a column that a policy, view or rule reads, whatever the user may."""
+"""The `right` of a column that a policy, view or rule reads regardless of the user's privileges."""
 
 
 @dataclass(slots=True, eq=False)
 class Visible:
-    """A namespace entry: a relation name, its columns, and which of the two can be used."""
+    """A namespace entry: a relation name, its columns, and flags for which of the two can be referenced."""
 
     alias: str | None
     columns: Sequence[RangeColumn]
@@ -295,14 +308,14 @@ class Visible:
     lateral_only: bool = False
     lateral_ok: bool = True
     row_type: int = 0
-    """The type of the whole row, where the entry shows its item as a view does."""
+    """Overrides the type of the whole row, when the entry presents its item as a view."""
     present: Expression | None = None
-    """Whether there is such a row, where RETURNING may name one that is not."""
+    """Tests whether the row exists, for rows that RETURNING can reference although they might be absent."""
 
 
 @dataclass(slots=True, eq=False)
 class CteEntry:
-    """A WITH query in force. `cte` is None while a recursive one's first part is still being bound."""
+    """A WITH query in scope. `cte` is None while the non-recursive term of a recursive one is being bound."""
 
     number: int
     label: str
@@ -321,7 +334,7 @@ class CteEntry:
 
 @dataclass(slots=True)
 class WindowDefinition:
-    """A window of this query, made unique by its parts, with the calls over it."""
+    """A distinct window of this query, with the calls that use it."""
 
     name: str | None
     partition_by: tuple[Expression, ...]
@@ -332,7 +345,7 @@ class WindowDefinition:
 
 
 DEPTH_MAX = 256
-"""Queries inside queries: planning takes time that grows with the square of the depth."""
+"""Maximum nesting depth of queries. Planning time is quadratic in the depth."""
 
 
 class Scope:
@@ -371,7 +384,7 @@ class Scope:
         self.clause = ""
         self.lateral_active = False
         self.locking: Sequence[Node] = ()
-        """The locking clauses of the SELECT whose FROM is bound: they reach into subqueries and views there."""
+        """The locking clauses of the SELECT whose FROM is being bound. They also apply to its subqueries and views."""
         self.aggregates: dict[ColumnId, AggregateCall] = {}
         self.windows: list[WindowDefinition] = []
         self.grouping: dict[ColumnId, tuple[Expression, ...]] = {}
@@ -385,14 +398,14 @@ class Scope:
         self.resolve_unknowns = True
 
     def levels(self) -> Iterator[Scope]:
-        """This scope and those around it, innermost first."""
+        """This scope and its enclosing scopes, innermost first."""
         scope: Scope | None = self
         while scope is not None:
             yield scope
             scope = scope.parent
 
     def leave(self, home: Scope, column: ColumnId) -> None:
-        """Note a reference from here to a column of an enclosing scope."""
+        """Record a reference from this scope to a column of the enclosing scope `home`."""
         scope = self
         while scope is not home:
             scope.outer[column] = None
@@ -400,7 +413,7 @@ class Scope:
             scope = scope.parent
 
     def find_cte(self, name: str) -> CteEntry | None:
-        """The WITH query of that name in force here. That of a statement does not hide a table from a rule."""
+        """The WITH query of this name in scope. A statement's WITH query does not shadow a table that a rule names."""
         for scope in self.levels():
             entry = scope.ctes.get(name)
             if entry is not None and entry.definition is self.shared.definition:
@@ -409,7 +422,7 @@ class Scope:
 
     @contextmanager
     def inside(self, query: View, row: Visible) -> Iterator[None]:
-        """Bind parts of a view or a policy over one row meanwhile. They see no other name of the statement."""
+        """Bind parts of a view or policy over one row in the `with` block, hiding the statement's other names."""
         shared = self.shared
         before = self.parent, self.namespace, self.ctes, shared.env.search_path
         self.parent, self.namespace, self.ctes = None, [row], {}
@@ -422,7 +435,7 @@ class Scope:
             shared.silent -= 1
 
     def if_present(self, row: Visible, home: Scope, value: Expression) -> Expression:
-        """A value of a row in the namespace of `home`, or NULL where there is no such row."""
+        """Wrap a value of a row in the namespace of `home`, so that it is NULL if the row is absent."""
         if row.present is None:
             return value
         if isinstance(row.present, Const):

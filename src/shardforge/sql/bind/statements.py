@@ -1,4 +1,4 @@
-"""`bind_statement`, and the steps that it takes around the binding of each kind of statement."""
+"""The binder's entry points. They dispatch on the statement kind and run the steps common to all kinds."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ _CHANGES: Final[dict[str, Callable[[Scope, Node], Change]]] = {
 
 
 def bind_change(scope: Scope, kind: str, node: Node) -> Change:
-    """An INSERT, UPDATE, DELETE or MERGE node."""
+    """Bind an INSERT, UPDATE, DELETE or MERGE node."""
     with scope.shared.within(node):
         bound = _CHANGES[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
         return with_null_paths(scope, bound)
 
 
 def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
-    """The bound form of a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE. Fills `env.parameter_types`."""
+    """Bind a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE. Fills in `env.parameter_types`."""
     shared = Shared(env)
     scope = Scope(shared)
     ((kind, inner),) = node.items()
@@ -64,7 +64,7 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
 
 
 def check_parameters(shared: Shared) -> None:
-    """42P18 (42P08 when only some uses tell) for a parameter whose type is not known."""
+    """Raise 42P18 for a parameter of unknown type, or 42P08 if only some of its uses determine the type."""
     types = shared.env.parameter_types
     for param, location in shared.untyped.values():
         known = types[param.index]
@@ -76,7 +76,7 @@ def check_parameters(shared: Shared) -> None:
 
 
 def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: int) -> Expression:
-    """An expression on its own, such as an EXECUTE argument, as `target_type` and under a domain (0: none)."""
+    """Bind a standalone expression, such as an EXECUTE argument, as `target_type` and `domain` (0 for none)."""
     shared = Shared(env)
     scope = Scope(shared)
     location = location_of(node)
@@ -94,11 +94,11 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: i
 
 
 class BoundValue(NamedTuple):
-    """An expression that is evaluated by itself."""
+    """A bound standalone expression."""
 
     expression: Expression
     field_collations: tuple[str, ...]
-    """The collation of each field, if it is a row; none if all have that of their type."""
+    """The collation of each field, if it is a row. Empty if all fields have their type's collation."""
     type_collation: str
     """The collation of its domain."""
     domain: int
@@ -107,7 +107,10 @@ class BoundValue(NamedTuple):
 
 
 def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
-    """An expression over a routine's variables, or None when it takes a query: subqueries, aggregates, sets."""
+    """Bind an expression over a routine's variables.
+
+    Returns None if it must run as a query: it has subqueries, aggregates, window or set-returning functions.
+    """
     shared = Shared(env)
     scope = Scope(shared)
     with naming_types(env.catalog, env.search_path):

@@ -1,4 +1,4 @@
-"""Stored expressions bound against their table: defaults, generated columns, checks, index keys and predicates."""
+"""Binds a table's stored expressions: defaults, generated columns, checks, index keys and index predicates."""
 
 from __future__ import annotations
 
@@ -43,7 +43,10 @@ from shardforge.sql.types import oids
 
 NEXTVAL: Final = 1574
 XMAX: Final = -4
-"""The number of column `xmax`: of a row that ON CONFLICT has updated it is not 0, which tells it from a new one."""
+"""The attnum of `xmax`.
+
+It is nonzero for a row that ON CONFLICT updated, which distinguishes it from an inserted row.
+"""
 
 
 SYSTEM_COLUMNS: Final = {
@@ -59,7 +62,7 @@ SYSTEM_TYPES: Final = dict(SYSTEM_COLUMNS.values()) | {ROW_KEY: oids.BYTEA, DATE
 
 
 class RowItem(RelationItem):
-    """A row of a table that is at hand, its columns under ids given beforehand."""
+    """A range item for a single table row that is supplied rather than scanned. Its column ids are preassigned."""
 
     __slots__ = ("owner", "xmax")
 
@@ -89,7 +92,7 @@ class RowItem(RelationItem):
 
 
 def stored_columns(table: Table) -> list[Column]:
-    """The columns that rows have: all but dropped ones, the hidden row number included."""
+    """The columns stored in rows: all but the dropped ones, including the hidden row id."""
     return [column for column in table.columns if not column.dropped]
 
 
@@ -99,7 +102,7 @@ def new_row(shared: Shared, table: Table) -> dict[int, ColumnId]:
 
 
 def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
-    """A namespace entry for a row at hand. A virtual column means its expression, unless that is to be printed."""
+    """A namespace entry for a supplied row. Virtual columns expand to their expressions, except for printing."""
     row = open_stored(scope, table, alias, ids)
     if not scope.shared.env.keep_conversions:
         for column, own in zip(stored_columns(table), row.columns, strict=True):
@@ -109,7 +112,7 @@ def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]
 
 
 def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
-    """A namespace entry for a row at hand, in which virtual columns are not computed."""
+    """A namespace entry for a supplied row, without expanding virtual columns."""
     item = RowItem(table, alias, ids)
     for column in item.columns:
         assert column.id is not None
@@ -118,14 +121,14 @@ def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, Column
 
 
 def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnId]) -> Visible:
-    """Open a row as `open_row` does, for RETURNING: a row of a partitioned table also names its partition."""
+    """Like `open_row`, but for RETURNING: a row of a partitioned table also carries its partition's oid."""
     if table.partitioning is not None:
         ids[TABLE_OID] = scope.shared.new_column()
     return open_row(scope, table, alias, ids)
 
 
 def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, ColumnId], clause: str) -> Expression:
-    """Stored text over the columns of a row."""
+    """Bind a stored expression over the columns of a row."""
     scope = Scope(shared)
     row = (open_row if clause == "check" else open_stored)(scope, table, table.name, ids)
     scope.namespace.append(_as_known_to(text, row, table, shared))
@@ -139,7 +142,7 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
 
 
 def _as_known_to(expression: str | Node, row: Visible, table: Table, shared: Shared) -> Visible:
-    """A table's row as an expression knows it. The whole row of an inherited CHECK is that of the parent."""
+    """A table's row as a stored expression sees it. In an inherited CHECK, the whole row has the parent's type."""
     if not isinstance(expression, str) or not has_whole_row(expression):
         return row
     owner = origin_of_check(shared.catalog, table, expression)
@@ -153,13 +156,13 @@ def _as_known_to(expression: str | Node, row: Visible, table: Table, shared: Sha
 def bind_stored_condition(
     shared: Shared, text: str, table: Table, ids: Mapping[int, ColumnId], clause: str
 ) -> Expression:
-    """Stored text that is a condition."""
+    """Bind a stored expression as a boolean condition."""
     word = "CHECK" if clause == "check" else "WHERE"
     return coerce_boolean(Scope(shared), bind_stored(shared, text, table, ids, clause), word, None)
 
 
 def assign(scope: Scope, column: Column, expression: Expression, location: int | None) -> Expression:
-    """`expression` as a value for `column`, by an assignment cast. Raises 42804."""
+    """Coerce `expression` to the type of `column` with an assignment cast. Raises: 42804."""
     scope.shared.describe(expression, column.domain)
     made = coerce_to_target(scope, expression, column.type_oid, column.typmod, ASSIGNMENT, location)
     if made is None:
@@ -187,7 +190,7 @@ def _generated(shared: Shared, table: Table, column: Column, ids: Mapping[int, C
 def with_virtual_columns(
     shared: Shared, table: Table, rows: Callable[[Pairs], Relation], used: Pairs, computed: set[ColumnId]
 ) -> Relation:
-    """The `used` columns of a table, some of which are `computed`. `rows` makes the relation of stored columns."""
+    """The `used` columns of a table, evaluating the `computed` ones. `rows` builds the scan of stored columns."""
     ids = new_row(shared, table)
     ids |= {attnum: shared.new_column() for attnum in (TABLE_OID, *dict(used).values()) if attnum not in ids}
     columns = {column.id: column for column in table.columns}
@@ -202,16 +205,17 @@ def with_virtual_columns(
             if own in shared.collations:
                 shared.collate(ids[attnum], shared.collations[own])
             outputs.append((own, ColumnRef(ids[attnum], column.type_oid, column.typmod)))
-    # The scan names the virtual columns too, because views find there what they depend on.
+    # The scan also lists the virtual columns, because views derive their dependencies from it.
     read = references(tuple(value for _, value in outputs)) | {ids[attnum] for _, attnum in used}
     return Project(rows(tuple((own, attnum) for attnum, own in ids.items() if own in read)), tuple(outputs))
 
 
 def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple[Table, Column] | None:
-    """The identity column whose sequence fills a column: itself, or that of a table above a partition."""
+    """The identity column whose sequence fills `column`: the column itself, or that of a partition's ancestor."""
     if table.bound is None:
         return (table, column) if column.identity else None
-    stored = catalog.table_by_id(table.id) or table  # a statement may have it through a view, or `with_identities`
+    # `table` might be a copy adapted for a view or by `with_identities`.
+    stored = catalog.table_by_id(table.id) or table
     own = next((own for own in stored.columns if own.id == column.id), column)
     if own.identity:
         return table, own
@@ -221,7 +225,10 @@ def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple
 
 
 def with_identities(catalog: CatalogSnapshot, table: Table) -> Table:
-    """A partition with the identities of its table. Programs for versions before 17 may give it any value there."""
+    """A partition with its ancestors' identity columns, if the database reports PostgreSQL 17 or later.
+
+    Programs written for earlier versions can insert any value into these columns of a partition.
+    """
     if table.bound is None or catalog.database.postgresql_version < 17:
         return table
     found = ((column, column.not_null and identity_of(catalog, table, column)) for column in table.columns)
@@ -236,7 +243,7 @@ def column_default(column: Column, catalog: CatalogSnapshot) -> str | None:
 def bind_column_default(shared: Shared, table: Table, column: Column) -> Expression | None:
     """The value of an omitted column: its default, its identity's next value, or None for NULL."""
     identity = identity_of(shared.catalog, table, column)
-    if identity is not None and column.default is None:  # a view or a partition may have another default for it
+    if identity is not None and column.default is None:  # a view or partition can override it with a default
         return _next_identity(shared, *identity)
     default = column_default(column, shared.catalog)
     return None if default is None else _bind_default(shared, default, column)
@@ -273,7 +280,7 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
 
 @binds("AssignedExpr")
 def _bind_assigned(scope: Scope, node: Node) -> Expression:
-    """The node that `definitions.assigned` makes."""
+    """Bind the node that `definitions.assigned` creates."""
     value = bind(scope, node["arg"])
     made = coerce_to_target(scope, value, node["type"], node["typmod"], ASSIGNMENT)
     if made is None:
@@ -287,7 +294,7 @@ def _bind_assigned(scope: Scope, node: Node) -> Expression:
 
 @binds("NextValueExpr")
 def _bind_next_value(scope: Scope, node: Node) -> Expression:
-    """The next value of an identity column. It needs no privilege, so it has an argument that SQL cannot give."""
+    """The next value of an identity column. An extra argument, which SQL cannot pass, skips the privilege check."""
     return call_function(scope.shared, NEXTVAL, (Const(node["seqid"], oids.REGCLASS), Const(True, oids.BOOL)))
 
 
@@ -302,7 +309,7 @@ class TableParts:
 
 
 def bind_parts(shared: Shared, table: Table, ids: Mapping[int, ColumnId]) -> TableParts:
-    """Generated columns, checks, and index expressions and predicates, over `ids`."""
+    """Bind generated columns, checks, index expressions and index predicates over `ids`."""
     generated = [(c.id, _generated(shared, table, c, ids)) for c in table.columns if c.generated is not None]
     checks = tuple(
         (check.name, bind_stored_condition(shared, check.expression, table, ids, "check"))
@@ -336,10 +343,10 @@ def bind_index_parts(
 def bind_table_expression(
     expression: str | Node, table: Table, env: BindEnvironment, clause: str = "check", *, as_text: bool = False
 ) -> Expression:
-    """Stored text, or a node of the statement, over a table's columns; the ids of its ColumnRefs are attnums.
+    """Bind stored text or a parse node over a table's columns. The result's ColumnRef ids are attnums.
 
-    `clause` says what may not be in it.
-    `as_text`: to be written down, and bound again when it is used. It then has the collations of the columns.
+    `clause` determines which constructs are allowed. Set `as_text` if the result will be stored as text and bound again
+    on use, at which point it takes the columns' collations.
     """
     shared = Shared(env)
     ids = {column.id: ColumnId(column.id) for column in table.columns}
@@ -354,7 +361,7 @@ def bind_table_expression(
 
 
 def collation_of_stored(text: str, table: Table, env: BindEnvironment) -> str:
-    """The collation of a stored expression's result; "" if it is in doubt, or as good as the default."""
+    """The collation of a stored expression's result; "" if it is indeterminate or equivalent to the default."""
     shared = Shared(env)
     bound = bind_stored(shared, text, table, {column.id: ColumnId(column.id) for column in table.columns}, "index")
     texts = derivation(bound, shared)
@@ -362,7 +369,7 @@ def collation_of_stored(text: str, table: Table, env: BindEnvironment) -> str:
 
 
 def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -> Expression:
-    """Stored text, or a node of the statement, as a column's default, cast as an assignment."""
+    """Bind stored text or a parse node as a column's default, with an assignment cast."""
     shared = Shared(env)
     written = _bind_default(shared, expression, column)
     bound = ordered(written, shared)
@@ -370,7 +377,7 @@ def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -
 
 
 def bind_generated(column: Column, table: Table, env: BindEnvironment) -> Expression:
-    """The value of a generated column, cast as an assignment; the ids of its ColumnRefs are attnums."""
+    """Bind a generated column's expression with an assignment cast. The result's ColumnRef ids are attnums."""
     shared = Shared(env)
     ids = {own.id: ColumnId(own.id) for own in (*table.columns, column)}
     return ordered(_generated(shared, table, column, ids), shared, table)

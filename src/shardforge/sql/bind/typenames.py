@@ -1,4 +1,4 @@
-"""Type names as written in SQL to (oid, typmod).
+"""Resolves SQL type names to (oid, typmod).
 
 Source: PostgreSQL 15, src/backend/parser/parse_type.c.
 """
@@ -23,7 +23,7 @@ _STORED_DOMAIN: Final = re.compile(r"domain_(\d+)_(\d+)")
 
 
 class WrittenType(NamedTuple):
-    """A resolved type name. `domain` is the domain (or array over one) whose values are of type `oid`; 0 for none."""
+    """A resolved type name. For a domain (or array of one), `domain` is its oid and `oid` is the base type."""
 
     oid: int
     typmod: int
@@ -31,7 +31,7 @@ class WrittenType(NamedTuple):
 
 
 def strings(items: list[Node]) -> list[str]:
-    """The texts of a list of String nodes."""
+    """The values of a list of String nodes."""
     return [item["String"].get("sval", "") for item in items]
 
 
@@ -41,7 +41,7 @@ def resolve_type_name(node: Node, env: BindEnvironment) -> WrittenType:
 
 
 def type_of_node(shared: Shared, node: Node) -> tuple[int, int]:
-    """(oid, typmod) of a TypeName node, with the statement's positions for errors; of a domain, the type below."""
+    """The (oid, typmod) of a TypeName node, with error positions. For a domain, that of its base type."""
     return written_type(shared, node)[:2]
 
 
@@ -49,7 +49,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
     """Resolve a TypeName node within a statement."""
     location = node.get("location", 0)
     if node.get("setof"):
-        raise shared.unsupported("SETOF in this place", location)
+        raise shared.unsupported("SETOF in this context", location)
     if node.get("pct_type"):
         raise shared.unsupported("%TYPE", location)
     oid, name = lookup_type(shared, strings(node["names"]), location)
@@ -72,7 +72,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
 
 
 def array_type(catalog: CatalogSnapshot, element: WrittenType) -> WrittenType:
-    """The array over a type. An array is its own array type. Raises: 42704, 0A000."""
+    """The array type of `element`. An array is its own array type. Raises: 42704, 0A000."""
     if element.domain:
         return type_below_domain(catalog, element.domain & ~1, "", array=True)
     if is_array(element.oid):
@@ -86,7 +86,7 @@ def array_type(catalog: CatalogSnapshot, element: WrittenType) -> WrittenType:
 
 
 def type_below_domain(catalog: CatalogSnapshot | None, oid: int, name: str, *, array: bool) -> WrittenType:
-    """The type whose values a domain has, or the array over one. Raises: 0A000 for arrays of domains over arrays."""
+    """The base type of a domain, or the array of that type. Raises: 0A000 for arrays of domains over arrays."""
     domain = None if catalog is None else catalog.domain_by_id(oid)
     below, typmod = (int(name.rpartition("_")[2]), -1) if domain is None else (domain.type_oid, domain.typmod)
     if not array and oid % 2 == 0:
@@ -98,9 +98,9 @@ def type_below_domain(catalog: CatalogSnapshot | None, oid: int, name: str, *, a
 
 
 def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple[int, str]:
-    """(oid, written name) of a type: PostgreSQL's own, an enum, a range, a domain, or the row type of a relation."""
+    """The (oid, written name) of a built-in type, enum, range, domain, or relation's row type."""
     schema, name = (names[-2] if len(names) > 1 else None), names[-1]
-    catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
     if shared.definition.is_expression and (recalled := shared.definition.recall(Sort.TYPE, names)) is not None:
         return recalled.oid, name
     if schema in (None, "pg_catalog"):
@@ -128,7 +128,7 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
 
 def user_type(shared: Shared, names: Sequence[str]) -> int:
     """The oid of a type that is not built in, or 0."""
-    catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
     if catalog is None or shared.definition.is_fixed:
         known = shared.definition.recall(Sort.TYPE, names)
         return 0 if known is None else known.oid
@@ -136,7 +136,7 @@ def user_type(shared: Shared, names: Sequence[str]) -> int:
 
 
 def record_type(shared: Shared, names: Sequence[str], oid: int) -> None:
-    """Tell a new definition that its text names a type."""
+    """Record in a new definition that its text references a type."""
     shared.definition.record(Binding(Sort.TYPE, tuple(names), oid=oid))
 
 

@@ -1,4 +1,4 @@
-"""Walking bound trees: what an expression refers to, what a relation yields, and rewriting. PURE."""
+"""Traverses and rewrites bound trees, and finds the columns that expressions use and relations return. PURE."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 
 def nodes(value: Any) -> Iterator[Any]:
-    """Every dataclass of the tree under `value`, itself first; descriptors of the catalog are not entered."""
+    """Every node under `value` in preorder, including `value`. Catalog descriptors are not traversed."""
     keeps = isinstance(value, KeepsNodes)
     if keeps and (below := getattr(value, "below", None)) is not None:
         yield_point()
@@ -48,7 +48,7 @@ def nodes(value: Any) -> Iterator[Any]:
     _collect((value,), found)
     if keeps and len(found) <= _KEPT_MAX:
         value.below = found[1:]
-    return chain.from_iterable(parts(found))  # what is done with them may take long too
+    return chain.from_iterable(parts(found))  # the caller's loop can be long too, so it must yield
 
 
 def _collect(values: Iterable[Any], found: list[Any]) -> None:
@@ -85,21 +85,21 @@ def branches(kind: Any) -> tuple[str, ...] | None:
 _WITHOUT_NODES = re.compile(
     r"(?:\b(?:int|float|str|bool|None|ColumnId|Order|Table|Index|tuple|frozenset|Mapping)\b|\W)+"
 )
-"""Annotations, which are text."""
+"""Matches the annotations (which are strings) of fields that cannot hold nodes."""
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
 ENDS = _LEAVES | {type(None), tree.ColumnRef, tree.OutputColumn}
-"""The types of most values in a tree. They are no constants and have nothing below them, so a walk spares the call."""
+"""The most common value types in a tree. They are not constants and have no children, so walks skip the call."""
 _KEPT_MAX = 256
-"""A relation keeps no more nodes, or the memory would grow with the depth of a tree squared."""
+"""Maximum number of descendants that a relation caches. Without it, memory would be quadratic in the tree's depth."""
 _WITHOUT_FACTS = _LEAVES | {tree.Const, tree.Param}
 _NO_FACTS: tuple[frozenset[ColumnId], bool] = (frozenset(), False)
 _ASKED_MAX = 16
-"""So many items of a list are asked one by one for what they have kept. A longer list is walked, which yields."""
+"""Longest list whose items' cached facts are read one by one. A longer list is walked, which has yield points."""
 
 
 def references(value: Any) -> set[ColumnId]:
-    """Columns that expressions under `value` refer to, those of its own subqueries included."""
+    """The columns that expressions under `value` reference, including inside subqueries."""
     if type(value) is tree.ColumnRef:
         return {value.column}
     if not isinstance(value, _SEQUENCES) or len(value) > _ASKED_MAX:
@@ -113,7 +113,7 @@ def references(value: Any) -> set[ColumnId]:
 def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
     """The columns under `value`, and whether it is volatile.
 
-    Only the expression that is asked keeps them. If all below it did, the memory would grow with its depth squared.
+    The result is cached only on `value`. Caching it on every descendant would take memory quadratic in the depth.
     """
     if value is None or type(value) in _WITHOUT_FACTS:
         return _NO_FACTS
@@ -138,12 +138,12 @@ def has(value: Any, *kinds: type) -> bool:
 
 
 def is_volatile(value: Any) -> bool:
-    """Whether evaluating twice, or not at all, could show."""
+    """Whether it would be observable if `value` were evaluated twice or not at all."""
     return type(value) is not tree.ColumnRef and _facts(value)[1]
 
 
 def has_set(value: Any) -> bool:
-    """Whether an expression calls a function that returns a set; what its subqueries call is theirs."""
+    """Whether an expression calls a set-returning function, ignoring calls inside its subqueries."""
     if isinstance(value, tuple | list):
         return any(has_set(item) for item in value)
     if isinstance(value, tree.Call) and value.retset:
@@ -153,9 +153,9 @@ def has_set(value: Any) -> bool:
 
 
 def rewrite(expression: Any, change: Callable[[Any], Any]) -> Any:
-    """`expression` with each node replaced by `change(node)`, outermost first.
+    """Replace each node of `expression` by `change(node)`, outermost first.
 
-    `change` returns None to leave a node and go on inside it. Subqueries' own trees are not entered.
+    `change` returns None to keep a node and descend into it. The query trees of subqueries are not traversed.
     """
     yield_point()
     changed = change(expression)
@@ -183,7 +183,7 @@ def _rewrite_value(value: Any, change: Callable[[Any], Any]) -> Any:
 
 
 def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
-    """A copy of any part of a tree, with some expressions replaced. They are given by their id()."""
+    """A copy of a subtree in which expressions are replaced according to `by_id`, which is keyed by id()."""
     found = by_id.get(id(value))
     if found is not None:
         return found
@@ -201,7 +201,7 @@ def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
 
 
 def transformed[T](value: T, change: Callable[[Any], Any]) -> T:
-    """Any part of a tree with each node replaced by `change(node)`, as `rewrite` does, but in relations too."""
+    """Like `rewrite`, but for any subtree, and it also descends into relations."""
     kind: Any = type(value)
     if kind is tuple:
         before: Any = value
@@ -222,7 +222,7 @@ def transformed[T](value: T, change: Callable[[Any], Any]) -> T:
 
 
 def conjuncts(condition: Expression | None) -> list[Expression]:
-    """The parts of an AND; none for no condition."""
+    """The operands of an AND, flattened. Empty if there is no condition."""
     if condition is None:
         return []
     if isinstance(condition, tree.BoolOp) and condition.op == "and":
@@ -231,7 +231,7 @@ def conjuncts(condition: Expression | None) -> list[Expression]:
 
 
 def conjunction(parts: list[Expression]) -> Expression | None:
-    """The AND of parts; None for none."""
+    """The AND of `parts`, or None if the list is empty."""
     if not parts:
         return None
     return parts[0] if len(parts) == 1 else tree.BoolOp("and", tuple(parts))
@@ -257,7 +257,7 @@ def columns_of(relation: Any) -> tuple[ColumnId, ...]:
 
 
 def _columns_by_shape(relation: Any) -> tuple[ColumnId, ...]:
-    """Joins, scans and pass-through nodes, the planner's own among them, by the fields that they share."""
+    """The columns of joins, scans and pass-through nodes, including the planner's, found by duck typing."""
     if hasattr(relation, "left"):
         if relation.kind in ("semi", "anti"):
             return columns_of(relation.left)

@@ -1,4 +1,4 @@
-"""The unique indexes that ON CONFLICT means.
+"""Infers the arbiter indexes of ON CONFLICT: the unique indexes that match its conflict target.
 
 Source: PostgreSQL 15, src/backend/optimizer/util/plancat.c (infer_arbiter_indexes).
 """
@@ -34,11 +34,11 @@ from shardforge.sql.catalog.operator_classes import compares_as
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
 type Arbiter = tuple[Index, tuple[tuple[Param, Const], ...]]
-"""An index, and what parameters must be for it to match."""
+"""An index, and the values that parameters must have for it to match."""
 
 
 class _Element(NamedTuple):
-    """A column's id or an expression, with the collation and the operator class that the index must have for it."""
+    """A column id or expression of the conflict target, with the collation and operator class it requires."""
 
     key: int | Expression
     collation: str | None
@@ -48,7 +48,7 @@ class _Element(NamedTuple):
 def arbiters_of(
     scope: Scope, table: Table, infer: Node, ids: dict[int, ColumnId], *, updating: bool
 ) -> dict[int, Arbiter]:
-    """The indexes that an InferClause means, by their ids. Raises: 42P10, 42704, 42809."""
+    """The indexes that match an InferClause, by id. Raises: 42P10, 42704, 42809."""
     if "conname" in infer:
         name = infer["conname"]
         for index in table.indexes:
@@ -69,7 +69,7 @@ def arbiters_of(
             assumptions = _implied(scope, table, index, wanted, ids) if fits else None
             if assumptions is not None:
                 found[index.id] = (index, assumptions)
-    if not found and not scope.shared.env.defines:  # a dump makes its indexes after its routines
+    if not found and not scope.shared.env.defines:  # a dump creates its indexes after its routines
         raise QueryError(NO_ARBITER, "42P10")
     return found
 
@@ -114,7 +114,7 @@ def _has_elements(scope: Scope, table: Table, index: Index, elements: list[_Elem
 
 
 def _collation(table: Table, key: int | Expression, ids: dict[int, ColumnId]) -> str:
-    """The collation that an index column has from its column, or from the columns of its expression."""
+    """The collation that an index column inherits from its column, or from the columns of its expression."""
     used = {key} if isinstance(key, int) else {own for own, column in ids.items() if column in references(key)}
     named = {column.collation for column in table.columns if column.id in used and column.collation}
     return named.pop() if len(named) == 1 else "default"
@@ -123,7 +123,7 @@ def _collation(table: Table, key: int | Expression, ids: dict[int, ColumnId]) ->
 def _implied(
     scope: Scope, table: Table, index: Index, wanted: list[Expression], ids: dict[int, ColumnId]
 ) -> tuple[tuple[Param, Const], ...] | None:
-    """The parameter values under which `wanted` implies the index's condition; None when it never does."""
+    """The parameter values under which `wanted` implies the index's predicate; None if it never does."""
     if index.predicate is None:
         return ()
     predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")

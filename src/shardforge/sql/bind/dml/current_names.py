@@ -1,4 +1,4 @@
-"""Gives a stored INSERT, UPDATE or MERGE today's names for the columns that it writes, and for its constraint."""
+"""Updates the target column and constraint names of a stored INSERT, UPDATE or MERGE to their current names."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ _CLAUSES: Final = (
     "ResTarget",
     "IndexElem",
 )
-"""The keys on the way from a statement to those names."""
+"""The keys on the paths from a statement node to those names."""
 
 
 def with_current_names(catalog: CatalogSnapshot, path: Sequence[str], node: Node) -> Node:
-    """A statement without its wrapper. Its expressions stay the same objects."""
+    """A copy of an unwrapped statement node with current names. Its expression nodes keep their identity."""
     definition = definition_of(node)
     is_due = definition.has_bindings and "relation" in node and _DONE not in node
     relation = relation_of(catalog, node["relation"], path) if is_due else None
@@ -48,7 +48,7 @@ def with_current_names(catalog: CatalogSnapshot, path: Sequence[str], node: Node
 
 
 def _written(catalog: CatalogSnapshot, definition: Definition, relation: Table | View, target: Node) -> Node:
-    """A column, or a part of one. The binder refuses a name that means nothing."""
+    """Rename a target column and its fields. An unknown name is left for the binder to reject."""
     column = definition.column(relation, target["name"])
     if column is None:
         return target

@@ -1,7 +1,8 @@
-"""WHERE CURRENT OF: the row that a cursor stands on, found by its primary key.
+"""Binds WHERE CURRENT OF, which finds a cursor's current row by its primary key.
 
-A cursor whose rows may be changed so has more columns than its query: the keys of the rows of its tables. `with_keys`
-asks for them, `Places` keeps them from the cursor's reader, and remembers those of the last row.
+An updatable cursor has extra columns that hold the keys of its tables' rows. `with_keys` adds them to the query.
+`Places` strips them from the rows that the client sees, and remembers the keys of the last row.
+
 Source: PostgreSQL 15, src/backend/executor/execCurrent.c.
 """
 
@@ -20,15 +21,15 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
 _PREFIX: Final = "\0key "
-"""The prefix of a key column's name, which no statement can write. The table's oid follows it."""
+"""The prefix of a key column's name, which cannot be written in SQL. The table's oid follows it."""
 _KEY_OF: Final = 1294
-"""currtid2(text, tid), which is asked for a part of the key instead."""
+"""currtid2(text, tid), which is reused to fetch one part of the current row's key."""
 _SYSTEM: Final = {"ctid": (-1, oids.TID), "tableoid": (-6, oids.OID)}
 _GROUPING: Final = ("groupClause", "distinctClause", "havingClause", "valuesLists", "withClause", "larg")
 
 
 def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str]) -> Node:
-    """A cursor's query, with the keys of its tables if it gives their single rows."""
+    """Add the keys of its tables to a cursor's query, if its rows correspond to individual table rows."""
     select = query.get("SelectStmt", {"larg": None})
     if any(clause in select for clause in _GROUPING):
         return query
@@ -43,7 +44,7 @@ def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str])
             aliases.setdefault(found.id, []).append((alias, found))
     targets = []
     for (alias, found), *others in aliases.values():
-        if not others:  # else the cursor stands on several rows of the table
+        if not others:  # else the cursor is positioned on several rows of the table
             for name in _key(found):
                 fields = [{"String": {"sval": alias}}, {"String": {"sval": name}}]
                 value = {"ColumnRef": {"fields": fields}}
@@ -65,8 +66,8 @@ def _tables(items: list[Node]) -> Iterator[Node]:
 
 
 def _key(table: Table) -> list[str]:
-    """The columns that tell a row from others; without a primary key, its place."""
-    if table.inheritance is not None and table.inheritance.children:  # a child may repeat the keys of its parent
+    """The columns that identify a row: its primary key, or else `tableoid` and `ctid`."""
+    if table.inheritance is not None and table.inheritance.children:  # a child can duplicate its parent's keys
         return ["tableoid", "ctid"]
     names = {column.id: column.name for column in table.columns if not column.hidden}
     parts = [names.get(part.column_id, "") for part in table.indexes[0].columns]
@@ -74,7 +75,7 @@ def _key(table: Table) -> list[str]:
 
 
 class Places:
-    """The keys in a cursor's rows."""
+    """Hides the key columns of an updatable cursor, and tracks the keys of its current row."""
 
     __slots__ = ("_count", "_row", "_tables", "columns")
 
@@ -89,14 +90,14 @@ class Places:
         return bool(self._tables)
 
     def passed(self, rows: list[Any]) -> list[Any]:
-        """The rows as readers see them; the cursor now stands on the last."""
+        """Strip the keys from fetched rows, and position the cursor on the last one."""
         if not self._tables:
             return rows
         self._row = rows[-1][-self._count :] if rows else None
         return [row[: -self._count] for row in rows]
 
     def key_of(self, cursor: str, table: int, place: int, name: str) -> Any:
-        """A part of the key of the current row of the table with this oid and name. Raises: 24000."""
+        """One part of the current row's key in the table with this oid and name. Raises: 24000."""
         if table not in self._tables:
             raise QueryError(f'cursor "{cursor}" is not a simply updatable scan of table "{name}"', "24000")
         if self._row is None:

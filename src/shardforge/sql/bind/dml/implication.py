@@ -1,6 +1,6 @@
-"""Whether conditions imply another one, so that ON CONFLICT ... WHERE names a partial index. PURE.
+"""Proves that one condition implies another, to match ON CONFLICT ... WHERE to a partial index. PURE.
 
-A proof may be missed, but none is wrong. Source: PostgreSQL 15, src/backend/optimizer/util/predtest.c.
+The prover is sound but incomplete. Source: PostgreSQL 15, src/backend/optimizer/util/predtest.c.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _FLIPPED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INTEGERS: Final = frozenset({oids.INT2, oids.INT4, oids.INT8})
 _ORDERED: Final = _INTEGERS | {oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ}
 _EQUATED: Final = _ORDERED | {oids.TEXT, oids.BOOL, oids.UUID}
-"""The types whose constants are compared here. The order of texts depends on a collation."""
+"""The types whose constants are tested for equality. Text is not in `_ORDERED`, as its order depends on a collation."""
 
 
 class _Bound(NamedTuple):
@@ -58,7 +58,7 @@ def implies(given: Expression, wanted: Expression) -> bool:
 
 
 def _parts(condition: Expression) -> tuple[str, tuple[Expression, ...]]:
-    """('and' or 'or', its arguments), also of a comparison with a list; ('', ()) for other conditions."""
+    """('and' or 'or', operands) of a boolean operation or a list comparison; ('', ()) for other conditions."""
     if isinstance(condition, BoolOp) and condition.op != "not":
         return condition.op, condition.args
     if isinstance(condition, ScalarArrayOp):
@@ -79,7 +79,7 @@ def _bare(value: Expression) -> Expression:
 
 
 def _needs_value(condition: Expression, subject: Expression) -> bool:
-    """Whether the condition is NULL where the subject is."""
+    """Whether the condition is NULL whenever `subject` is NULL."""
     condition = _bare(condition)
     if condition == subject:
         return True
@@ -88,7 +88,7 @@ def _needs_value(condition: Expression, subject: Expression) -> bool:
 
 @cache
 def _signs() -> dict[int, str]:
-    """The signs of the comparison functions of btree families, and of their negations."""
+    """The operator name of each btree comparison function, and of the negators of the equalities."""
     found: dict[int, str] = {}
     for member in pgdata.amops():
         row = pgdata.operator_by_oid(member.amopopr)

@@ -1,8 +1,8 @@
-"""INSERT, with ON CONFLICT and RETURNING.
+"""Binds INSERT, including ON CONFLICT and RETURNING.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformInsertStmt, transformInsertRow,
-transformOnConflictClause), parse_clause.c (transformOnConflictArbiter), rewrite/rewriteHandler.c
-(rewriteTargetListIU, rewriteValuesRTE), optimizer/util/plancat.c (infer_arbiter_indexes).
+transformOnConflictClause), parse_clause.c (transformOnConflictArbiter), rewrite/rewriteHandler.c (rewriteTargetListIU,
+rewriteValuesRTE), optimizer/util/plancat.c (infer_arbiter_indexes).
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ from shardforge.sql.types import oids
 
 
 def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Insert:
-    """An InsertStmt node. `scope` is a fresh level, or that of a MERGE whose source is `beside` the new row."""
+    """Bind an InsertStmt. `scope` is a fresh level, or that of a MERGE whose source entries are in `beside`."""
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     # CREATE TABLE AS and REFRESH fill their table without the INSERT privilege.
@@ -92,7 +92,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Ins
     defaults = []
     for column in target.defaulted():
         if column.generated is not None and column.default is not None:
-            _takes_default(scope, column, False, "")  # a view's default is a value like any other
+            _takes_default(scope, column, False, "")  # a view's default counts as an explicit value
         filled = column.id in given and "copyDefaults" not in node
         if filled or column.dropped or column.generated is not None or column.hidden:
             continue
@@ -143,7 +143,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Ins
 
 
 def _bind_copy_condition(scope: Scope, table: Table, alias: str, row: dict[int, ColumnId], node: Node) -> Expression:
-    """The WHERE of a COPY FROM, over a row without its generated columns."""
+    """Bind the WHERE clause of COPY FROM, which must not reference generated columns."""
     scope.namespace = [open_stored(scope, table, alias, row)]
     bound = coerce_boolean(scope, bind_in(scope, node, "copy_where"), "WHERE", location_of(node))
     used = references(bound)
@@ -182,7 +182,7 @@ def _target_columns(scope: Scope, table: Table, node: Node) -> tuple[list[Column
 def _whole_columns(
     scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
-    """Columns that are given in parts, `a[1], a[2]`, put together from NULL."""
+    """Assemble columns that are assigned in parts, as in `a[1], a[2]`, starting from NULL."""
     kept = {part.name for part in parts}  # the others take their defaults
     values: dict[int, Expression] = {}
     for item, part, column in zip((e for e in entries if e["ResTarget"]["name"] in kept), parts, given, strict=True):
@@ -199,7 +199,7 @@ def _whole_columns(
 
 
 class _Values:
-    """Rows of an INSERT while DEFAULT may still stand in them (None)."""
+    """The VALUES rows of an INSERT before defaults are filled in. None represents DEFAULT."""
 
     def __init__(self, rows: list[list[Expression | None]], sites: list[list[int | None]]) -> None:
         self.rows = rows
@@ -240,7 +240,7 @@ def _check_width(
 
 
 def _written(scope: Scope, table: Table, targets: list[Column]) -> list[Column]:
-    """Tell a new definition of the columns that get values. Without their list, it relies on their places."""
+    """Record the target columns in a new definition. Without a column list, it depends on their positions."""
     for column in targets:
         scope.shared.definition.record_use(table.id, column.id)
     return targets
@@ -249,7 +249,7 @@ def _written(scope: Scope, table: Table, targets: list[Column]) -> list[Column]:
 def _from_long_values(
     scope: Scope, table: Table, values: LongValues, node: Node, targets: list[Column], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]] | None:
-    """Bind many rows at once; None where they have to be bound one by one."""
+    """Bind a long VALUES list in bulk. Returns None if it must be bound row by row."""
     in_parts = any("indirection" in item["ResTarget"] for item in node.get("cols", []))
     if in_parts or values.width > len(targets) or (values.width < len(targets) and "cols" in node):
         return None
@@ -326,7 +326,7 @@ def _bind_value_rows(scope: Scope, lists: list[Node]) -> _Values:
 
 
 def _takes_default(scope: Scope, column: Column, all_default: bool, override: str) -> bool:
-    """Whether the column gets its default whatever was given. Raises 428C9 for what may not be given."""
+    """Whether the column gets its default regardless of the given value. Raises: 428C9 for a forbidden value."""
     if column.identity and override == "OVERRIDING_USER_VALUE":
         return True
     if all_default:
@@ -381,7 +381,7 @@ def _from_query(
 def _project(
     scope: Scope, query: Query, targets: list[Column], places: list[int | None], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
-    """The query's columns cast to the table's."""
+    """Cast the query's output columns to the types of the target columns."""
     outputs: list[tuple[ColumnId, Expression]] = []
     chosen: list[Column] = []
     changed = False
@@ -404,16 +404,16 @@ def _project(
 def _with_old_row(
     scope: Scope, target: ChangeTarget, conflict: ConflictClause, row: dict[int, ColumnId]
 ) -> tuple[ConflictClause, Visible]:
-    """A DO UPDATE that gives RETURNING the row which it has replaced, and that row."""
+    """Make DO UPDATE pass the replaced row to RETURNING. Returns the clause and that row's namespace entry."""
     ids = new_row(scope.shared, target.table) | {PRESENT: scope.shared.new_column()}
-    partition = {TABLE_OID: row[TABLE_OID]} if TABLE_OID in row else {}  # the row stays in it
+    partition = {TABLE_OID: row[TABLE_OID]} if TABLE_OID in row else {}  # the row stays in its partition
     old = target.shown(scope, open_row(scope, target.table, target.alias, ids | partition))
     present = NullTest(ColumnRef(ids[PRESENT], oids.BOOL), negated=True)
     return replace_fields(conflict, replaced=ids), optional_row(scope, old, present)
 
 
 def _with_tests(scope: Scope, target: ChangeTarget, conflict: ConflictClause, stored: Visible) -> ConflictClause:
-    """DO UPDATE with what policies and barrier views require of the row in the table, and of the updated one."""
+    """Add the checks that policies and barrier views impose on the existing and updated rows of DO UPDATE."""
     table = target.table
     existing = open_row(scope, table, target.alias, dict(conflict.existing))
     with as_reader_of(scope, target.views):

@@ -1,6 +1,8 @@
-"""MERGE: the source joined with the target, kept as a WITH query, and a change for each WHEN clause over its rows.
+"""Binds MERGE as a WITH query that joins source and target, plus one DML node per WHEN clause.
 
-Each change has RETURNING bound over its own rows, so `merge_action()` is a constant there.
+Each DML node reads the joined rows that match its clause. It has its own RETURNING, in which `merge_action()` is
+therefore a constant.
+
 Source: PostgreSQL 18, src/backend/parser/parse_merge.c (transformMergeStmt).
 """
 
@@ -54,14 +56,14 @@ from shardforge.sql.types import oids
 _NOT_MATCHED: Final = "MERGE_WHEN_NOT_MATCHED_BY_TARGET"
 _NO_SOURCE: Final = "MERGE_WHEN_NOT_MATCHED_BY_SOURCE"
 _JOINS: Final = {(False, False): "inner", (True, False): "left", (False, True): "right", (True, True): "full"}
-"""By whether the clauses need the rows that only the source has, and those that only the target has."""
+"""The join kind, by whether the clauses need (source-only rows, target-only rows)."""
 type _Returned = tuple[tuple[OutputColumn, ...] | None, tuple[Expression, ...]]
 _Change = Insert | Update | Delete
 _VERBS: Final = {"CMD_INSERT": "INSERT", "CMD_UPDATE": "UPDATE", "CMD_DELETE": "DELETE"}
 
 
 def bind_merge(scope: Scope, node: Node) -> Merge:
-    """A MergeStmt node. `scope` is a fresh level."""
+    """Bind a MergeStmt. `scope` is a fresh level."""
     shared = scope.shared
     clauses = [item["MergeWhenClause"] for item in node["mergeWhenClauses"]]
     _check(scope, clauses)
@@ -118,14 +120,14 @@ class _Sides:
             present = scope.use(self._item.presence(), scope, None)
         assert isinstance(present, ColumnRef), "it is a column of the item"
         self.in_target = present
-        """NULL where the target has no row. For a table it is the row's key."""
+        """A column that is NULL if no target row matched. For a table, it is the row's key."""
         self._key = None if target.triggered else present.column
         self._in_source: ColumnRef | None = None
         if any(clause["matchKind"] == _NO_SOURCE for clause in clauses):
             self._in_source = ColumnRef(scope.shared.new_column(), oids.BOOL)
 
     def enter(self, clause: Node) -> Expression:
-        """Show a clause the sides that it has. Gives the test whether a row is one for it."""
+        """Put the sides that a clause can see in scope. Returns the condition under which a row matches it."""
         scope, kind = self._scope, clause["matchKind"]
         unseen = [self._row] if kind == _NOT_MATCHED else self._source if kind == _NO_SOURCE else []
         scope.namespace = [
@@ -142,7 +144,7 @@ class _Sides:
         return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))
 
     def change(self, clause: Node, rows: Relation) -> _Change:
-        """The change that a clause makes for these rows."""
+        """Bind a clause's action over these rows."""
         if clause["commandType"] == "CMD_INSERT":
             return self._insert(clause, rows)
         if clause["commandType"] == "CMD_UPDATE":
@@ -152,7 +154,7 @@ class _Sides:
         return Delete(table, rows, self._key, self._old, *indexed, *self.returned(clause, None), met=self._met("d"))
 
     def returned(self, clause: Node, new: Visible | None) -> _Returned:
-        """RETURNING for a clause that has a row of the target, which `new` replaces."""
+        """Bind RETURNING for a clause that has a target row. `new` is the updated row, if any."""
         scope, source = self._scope, self._source
         if "returningClause" not in self._node:
             return None, ()
@@ -162,7 +164,7 @@ class _Sides:
         return bind_returning(scope, self._node["returningClause"], old=self._row, new=new)
 
     def joined(self, kinds: set[str]) -> Relation:
-        """The rows of both sides for clauses of these kinds. All clauses have been bound."""
+        """The join of both sides, as clauses of these kinds need it. Call after all clauses are bound."""
         self.target.note_reads(self._scope)
         source = self._source_item.build()
         if self._in_source is not None:
@@ -171,7 +173,7 @@ class _Sides:
         return Join(kind, source, shown_rows(self._item.build(), self._conditions), self._on)
 
     def _insert(self, clause: Node, rows: Relation) -> Insert:
-        """One row of VALUES for each of the rows."""
+        """Bind an INSERT action, which evaluates its VALUES row once for each of `rows`."""
         statement: Node = {key: self._node[key] for key in ("relation", "returningClause") if key in self._node}
         statement["override"] = clause.get("override", "OVERRIDING_NOT_SET")
         if "targetList" in clause:
@@ -238,7 +240,7 @@ def _check_names(scope: Scope, target: Visible, source: list[Visible]) -> None:
 
 
 def _target(scope: Scope, node: Node, clauses: list[Node]) -> ChangeTarget:
-    """What all clauses change. Raises: 0A000, 55000."""
+    """Resolve the target that all clauses modify. Raises: 0A000, 55000."""
     found = lookup_relation(scope, node)
     if not isinstance(found, Table | View) or (isinstance(found, Table) and found.query is not None):
         detail = unsupported_for(found)
@@ -249,7 +251,7 @@ def _target(scope: Scope, node: Node, clauses: list[Node]) -> ChangeTarget:
     _check_no_rules(scope, found)
     verbs = [_VERBS[clause["commandType"]] for clause in clauses if clause["commandType"] in _VERBS]
     if not verbs:
-        scope.shared.env.needs.relation(found.id, "r")  # even DO NOTHING takes some right
+        scope.shared.env.needs.relation(found.id, "r")  # even DO NOTHING requires a privilege
         return through_views(found, (), alias)
     target, *others = sorted((target_of(scope, found, alias, verb) for verb in verbs), key=lambda one: len(one.views))
     if any(other.table.id != target.table.id for other in others):
@@ -272,8 +274,8 @@ def _is(which: ColumnId, place: int) -> Expression:
 
 
 def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
-    """The source of an INSERT, which is one row of VALUES, computed for each of the rows."""
-    if isinstance(source, Project):  # it puts together the columns that are given in parts
+    """Evaluate the source of an INSERT action, a single VALUES row, once for each of `rows`."""
+    if isinstance(source, Project):  # it assembles the columns that are assigned in parts
         return replace(source, input=_for_each(scope, source.input, rows))
     if not isinstance(source, Values):
         raise scope.shared.error("set-returning functions are not allowed in the VALUES of MERGE", "0A000")
@@ -281,7 +283,7 @@ def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
 
 
 def _over(change: _Change, pairs: tuple[tuple[ColumnId, ColumnId], ...]) -> _Change:
-    """A change with the columns of the rows that it reads, which are known when all clauses are bound."""
+    """Fill in the columns that an action reads from the join. They are known only after all clauses are bound."""
     carried: tuple[ColumnId, ...] = ()
     if isinstance(change, Insert):
         returned = references(change.returning_expressions)

@@ -1,4 +1,7 @@
-"""Finds the columns of a change whose new values have their domains already (`expressions/domain_nulls.py`)."""
+"""Finds the assigned values that already have their column's domain, and so can be NULL despite its constraints.
+
+See `expressions/domain_nulls.py`.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,14 @@ from shardforge.sql.catalog.keyspace import column_of
 
 
 def with_null_paths(scope: Scope, change: tree.Change) -> tree.Change:
-    """A change that knows where its new rows may have NULL despite a domain."""
+    """Annotate a DML node with the positions at which its new rows can be NULL despite a domain."""
     first = change.changes if isinstance(change, tree.Merge) else (change,)
     if not any(column.domain or column.type_oid in RECORD_OIDS for one in first for column in one.table.columns):
         return change
     domains = Domains(scope, checked=True)
     domains.note(walk.nodes(change))
     if isinstance(change, tree.Merge):
-        domains.note(walk.nodes(change.merged))  # its clauses read the merged rows under the ids of their sources
+        domains.note(walk.nodes(change.merged))  # the clauses use the source column ids for merged rows
         return replace(change, changes=tuple(_with_paths(scope, domains, one) for one in change.changes))
     made: tree.Change = _with_paths(scope, domains, change)
     return made
@@ -41,7 +44,7 @@ def _with_paths(scope: Scope, domains: Domains, change: Any) -> Any:
         return change
     inserted, conflict = paths_of(zip(change.targets, change.source_columns, strict=False)), change.conflict
     if conflict is not None and conflict.assignments is not None:
-        # What passes in an inserted row also passes in an updated one, so an assignment needs a check of its own.
+        # A NULL allowed in inserted rows would also be allowed in updated ones, so check the assignment separately.
         assignments, assigned = dict(conflict.assignments), paths_of(conflict.assignments)
         for attnum in inserted.keys() & assignments.keys():
             checked = in_domains(scope.shared, assignments[attnum], column_of(change.table, attnum).domain)

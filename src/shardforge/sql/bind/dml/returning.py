@@ -1,4 +1,4 @@
-"""The table that a statement changes, and RETURNING."""
+"""Resolves the target relation of a DML statement, and binds its RETURNING clause."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NEVER: Final = Const(False, oids.BOOL)
 
 
 def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
-    """The relation that a statement changes."""
+    """Resolve the relation that a statement modifies."""
     name = node["relname"]
     location = node.get("location", 0)
     variables = scope.shared.variables
@@ -46,7 +46,7 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
 
 
 def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
-    """The error where rules hold for a statement that is not rewritten, as inside WITH."""
+    """The error for rules that apply to a statement that cannot be rewritten, such as one inside WITH."""
     what = "DO INSTEAD"
     if not any(rule.actions for rule in rules):
         what = "DO INSTEAD NOTHING"
@@ -62,7 +62,7 @@ def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
 def optional_row(scope: Scope, row: Visible, present: Expression = NEVER) -> Visible:
     """A row whose columns are NULL unless it is `present`."""
     made = replace(row, present=present)
-    with scope.shared.env.needs.none():  # rights are asked for the columns that the statement names
+    with scope.shared.env.needs.none():  # only columns that the statement names require privileges
         values = [
             Const(None, c.type, c.typmod)
             if present is NEVER
@@ -77,9 +77,9 @@ def optional_row(scope: Scope, row: Visible, present: Expression = NEVER) -> Vis
 
 
 def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
-    """The names by which a RETURNING reads the rows "old" and "new", if it does. Raises: 42601, 42712.
+    """Map "old" and "new" to the aliases under which RETURNING uses these rows. Raises: 42601, 42712.
 
-    A table or a routine's variable that is called `old` or `new` keeps its name.
+    A table or routine variable named `old` or `new` takes precedence.
     """
     aliases: dict[str, str] = {}
     for option in (item["ReturningOption"] for item in node.get("options", [])):
@@ -109,7 +109,7 @@ def _mentions(node: Any, name: str) -> bool:
 def bind_returning(
     scope: Scope, node: Node, *, old: Visible | None = None, new: Visible | None = None
 ) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:
-    """(output columns, their expressions) of a RETURNING list, over the row before the change and after it."""
+    """Bind a RETURNING list over the old and new rows. Returns (output columns, their expressions)."""
     either = new or old
     assert either is not None, "a change has one of them"
     for side, alias in row_aliases(scope, node).items():

@@ -1,7 +1,8 @@
-"""Views in FROM together with the rows below them, for the rules of a relation that is changed through views.
+"""Binds a view in FROM together with its underlying row, for the rules of a relation modified through views.
 
-A rule sees all columns of its relation, also those that the views above leave out. `stored.rules` marks the statement's
-relation with `reveals`, the oid of the one that has the rules. Its row is then known as `BELOW`.
+A rule sees all columns of its relation, including those that the views above it omit. `stored.rules` marks the
+statement's relation with `reveals`, the oid of the relation that has the rules. That relation's row is then in scope
+under the alias `BELOW`.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ BELOW: Final = "*BELOW*"
 
 
 def revealed(row: Visible) -> Visible:
-    """A row under the name `BELOW`. Only a rule's own text reads it, which takes no right of the user."""
+    """A row under the alias `BELOW`. Only a rule's own text reads it, so the user needs no privilege."""
     columns = [
         RangeColumn(c.name, c.type, c.typmod, c.item, c.table, c.attnum, source=c, right=NO_RIGHT)
         for c in row.columns
@@ -34,7 +35,7 @@ def revealed(row: Visible) -> Visible:
 
 
 def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
-    """The FROM item of a marked RangeVar, and its two entries of the namespace."""
+    """The FROM item of a marked RangeVar, and its two namespace entries."""
     relation = lookup_relation(scope, node)
     views: list[View] = []
     alias = node.get("alias", {}).get("aliasname", node["relname"])

@@ -1,7 +1,7 @@
-"""SET lists of UPDATE and ON CONFLICT DO UPDATE.
+"""Binds the SET lists of UPDATE and ON CONFLICT DO UPDATE.
 
-Source: PostgreSQL 15, src/backend/parser/analyze.c (transformUpdateTargetList), parse_target.c
-(transformAssignedExpr, transformAssignmentIndirection), parse_expr.c (transformMultiAssignRef).
+Source: PostgreSQL 15, src/backend/parser/analyze.c (transformUpdateTargetList), parse_target.c (transformAssignedExpr,
+transformAssignmentIndirection), parse_expr.c (transformMultiAssignRef).
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class _Rows:
         self._scope = scope
         self._subquery: tuple[Subquery, tuple[OutputColumn, ...]] | None = None
         self._items: list[Any] = []
-        """The items of the last ROW(...): nodes, and the columns that `t.*` stands for."""
+        """The items of the latest ROW(...): parse nodes, and the columns that `t.*` expands to."""
 
     def part(self, node: Node) -> Any:
         """The node or expression for one column of a multiple assignment."""
@@ -163,7 +163,7 @@ class _Rows:
         return found
 
     def _bind(self, link: Node, count: int) -> tuple[Subquery, tuple[OutputColumn, ...]]:
-        """The subquery, made to yield one row value."""
+        """Bind the subquery, wrapping its output columns in a single row value."""
         from shardforge.sql.bind.query.select import bind_query
 
         scope = self._scope
@@ -190,7 +190,7 @@ def _current(scope: Scope, table: Table, column: Column, alias: str) -> Expressi
         if visible.item.relation_id == table.id and visible.alias == alias:
             for own in visible.columns:
                 if own.attnum == column.id:
-                    with scope.shared.env.needs.none():  # UPDATE is enough
+                    with scope.shared.env.needs.none():  # the UPDATE privilege is enough
                         return scope.use(own, scope, None)
     raise AssertionError("the table that is changed is in the namespace")
 
@@ -220,18 +220,18 @@ def part_type(scope: Scope, column: Column, steps: list[Node], location: int | N
 
 
 def _split(steps: list[Node]) -> tuple[list[Node], list[Node]]:
-    """(the subscripts that come first, the steps from the next field on)."""
+    """Split `steps` into the leading subscripts and the rest, which starts at the first field."""
     count = next((place for place, step in enumerate(steps) if "A_Indices" not in step), len(steps))
     return steps[:count], steps[count:]
 
 
 def _element(scope: Scope, column: Column, subscripts: list[Node], location: int | None) -> Column:
-    """A column that stands for what the subscripts select."""
+    """A pseudo-column that represents what the subscripts select."""
     return Column(column.id, column.name, part_type(scope, column, subscripts, location), column.typmod)
 
 
 def _field(scope: Scope, column: Column, step: Node, location: int | None) -> tuple[int, Column]:
-    """(place, field) of a column of a composite type. Raises: 42804, 42703."""
+    """The (position, field) that a step selects in a composite column. Raises: 42804, 42703."""
     name = step["String"].get("sval", "")
     row = scope.shared.catalog.row_type(column.type_oid)
     shown = type_name(scope, column.type_oid)

@@ -1,4 +1,4 @@
-"""UPDATE and DELETE.
+"""Binds UPDATE and DELETE.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformUpdateStmt, transformDeleteStmt).
 """
@@ -36,13 +36,13 @@ from shardforge.sql.bind.tree import (
 def open_rows(
     scope: Scope, target: ChangeTarget, node: Node, commands: str
 ) -> tuple[ChangeTarget, RangeItem, Visible, list[ViewCondition]]:
-    """(the target, its rows in FROM, how the statement sees them, what views ask of them).
+    """Open the target for scanning. Returns (target, FROM item, namespace entry, view conditions).
 
-    The policies for `commands` choose the rows. A statement that looks at columns has 'r' among them.
+    The policies for `commands` filter the rows. `commands` includes 'r' if the statement reads any column.
     """
     item: RangeItem
     if target.triggered is None:
-        # ONLY before a view's name says nothing.
+        # ONLY before a view's name has no effect.
         named = select_of(target.views[0])["fromClause"][0]["RangeVar"] if target.views else node
         if has_children(target.table) and named.get("inh"):
             target = replace(target, table=whole_table(scope.shared.catalog, target.table))
@@ -79,7 +79,7 @@ def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
 
 
 def all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
-    """Every stored column asked for: attnum -> id."""
+    """Mark every stored column as used. Returns attnum -> id."""
     found = {}
     with scope.shared.env.needs.none():
         for column in item.as_stored():
@@ -102,14 +102,14 @@ def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression
 
 
 def _joined(source: RangeItem, conditions: list[ViewCondition]) -> Relation:
-    """The target, which is the leftmost item, beside FROM or USING. Those stay outside the target's barriers."""
+    """Join the target, the leftmost item, with FROM or USING. Those stay outside its security barriers."""
     if isinstance(source, JoinItem):
         return source.finish(_joined(source.left, conditions), source.right.build())
     return shown_rows(source.build(), conditions)
 
 
 def bind_update(scope: Scope, node: Node) -> Update:
-    """An UpdateStmt node. `scope` is a fresh level."""
+    """Bind an UpdateStmt. `scope` is a fresh level."""
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause", "targetList")])
@@ -156,7 +156,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
 
 
 def bind_delete(scope: Scope, node: Node) -> Delete:
-    """A DeleteStmt node. `scope` is a fresh level."""
+    """Bind a DeleteStmt. `scope` is a fresh level."""
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     reads = names_columns([node.get(clause) for clause in ("whereClause", "returningClause")])
     target = open_target(scope, node["relation"], "DELETE")

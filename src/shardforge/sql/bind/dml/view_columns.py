@@ -1,6 +1,7 @@
-"""Decides which views are updatable, and maps their columns to the columns below. PURE.
+"""Determines which views are updatable, and maps their columns to those of the underlying relation. PURE.
 
-A view can be written through when it shows rows of one table, or of another such view, one for one.
+A view is updatable if its rows correspond one-to-one to the rows of a single table or of another updatable view.
+
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (view_query_is_auto_updatable, relation_is_updatable).
 """
 
@@ -28,12 +29,12 @@ _ONE_RELATION: Final = "Views that do not select from a single table or view are
 
 
 def shown_columns(relation: Table | View) -> list[Column]:
-    """The columns that `*` stands for."""
+    """The columns that `*` expands to."""
     return [column for column in relation.columns if not column.dropped and not column.hidden]
 
 
 def relation_below(catalog: CatalogSnapshot, view: View) -> Table | View | None:
-    """The relation whose rows a view shows one for one; None when there is none."""
+    """The relation whose rows correspond one-to-one to the view's, or None."""
     select = select_of(view)
     if reason_against(catalog, select):
         return None
@@ -52,7 +53,7 @@ def written_below(catalog: CatalogSnapshot, view: View, verb: str) -> Table | Vi
 
 
 def refusal(view: View, verb: str, reason: str) -> QueryError:
-    """The error for a view that cannot be written through."""
+    """The error for a view that is not updatable."""
     return QueryError(
         f'cannot {_DOING[verb]} view "{view.name}"',
         "55000",
@@ -91,7 +92,7 @@ def reason_against(catalog: CatalogSnapshot, select: Node) -> str:
 
 
 def _kinds_called(catalog: CatalogSnapshot, node: Any) -> set[str]:
-    """The kinds of functions that an expression calls, subqueries left out: a aggregate, w window, s of sets."""
+    """The kinds of functions called outside subqueries: 'a' aggregate, 'w' window, 's' set-returning."""
     if isinstance(node, list):
         return {kind for item in node for kind in _kinds_called(catalog, item)}
     if not isinstance(node, dict) or "SubLink" in node or "JsonArrayQueryConstructor" in node:
@@ -117,9 +118,9 @@ def _kinds_called(catalog: CatalogSnapshot, node: Any) -> set[str]:
 def writable_events(
     catalog: CatalogSnapshot, relation: Table | View, columns: Collection[str] | None = None, *, triggers: bool = False
 ) -> set[str]:
-    """The events that a relation accepts ('i' INSERT, 'u' UPDATE, 'd' DELETE): itself, by rules, or by `triggers`.
+    """The events ('i' INSERT, 'u' UPDATE, 'd' DELETE) that a relation accepts directly, by rules or by `triggers`.
 
-    `columns`: one of these has to be written; None: any.
+    If `columns` is given, at least one of them must be writable.
     """
     if isinstance(relation, Table):
         return set() if relation.query is not None else set("iud")
@@ -133,7 +134,7 @@ def writable_events(
 
 
 class Ruled(NamedTuple):
-    """The rules that hold for a statement, their relation, and the views above it through which it is named."""
+    """The rules that apply to a statement, their relation, and the views through which the statement reaches it."""
 
     relation: Table | View
     event: str
@@ -143,7 +144,7 @@ class Ruled(NamedTuple):
 
 
 def changed_relations(catalog: CatalogSnapshot, named: Table | View, event: str) -> Iterator[Table | View]:
-    """A statement's relation, and each one below it that the change is passed on to."""
+    """A statement's target, and each underlying relation to which the change is forwarded."""
     relation: Table | View | None = named
     while relation is not None:
         yield relation if isinstance(relation, Table) else with_domain_defaults(catalog, relation)
@@ -153,9 +154,10 @@ def changed_relations(catalog: CatalogSnapshot, named: Table | View, event: str)
 
 
 def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: str, *, replica: bool) -> Ruled | None:
-    """The first rules on the way down from the RangeVar `node` that are still to be applied.
+    """The first rules still to be applied, searching from the RangeVar `node` down through its views.
 
-    The node's `ruled` has the oids of the relations whose rules were applied. With `unruled` none hold, as for COPY.
+    The node's `ruled` lists the oids of relations whose rules were already applied. With `unruled`, as in COPY, no
+    rules apply.
     """
     views: list[View] = []
     for relation in () if "unruled" in node else changed_relations(catalog, named, event):
@@ -171,7 +173,7 @@ def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: 
 
 
 def columns_read(view: View, below: Table | View) -> list[Column]:
-    """The columns of the relation below a view that its query names."""
+    """The columns of the underlying relation that a view's query references."""
     select, columns = select_of(view), shown_columns(below)
     alias, names = source_names(select, below)
     named: set[str] = set()
@@ -191,13 +193,13 @@ def columns_read(view: View, below: Table | View) -> list[Column]:
 
 
 def plain_name(node: Node) -> str | None:
-    """The column that an entry of the view's select list is, if it is nothing else."""
+    """The column name of a select list entry that is a plain column reference, else None."""
     fields = node["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [])
     return fields[-1]["String"]["sval"] if fields and all("String" in field for field in fields) else None
 
 
 def sources(view: View, below: Table | View) -> dict[str, str]:
-    """Map each view column that is a plain column of the relation below to its name there."""
+    """Map each view column that is a plain column of the underlying relation to its name there."""
     select, own = select_of(view), [column.name for column in shown_columns(below)]
     known = dict(zip(source_names(select, below)[1], own, strict=True))
     pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)
@@ -205,9 +207,9 @@ def sources(view: View, below: Table | View) -> dict[str, str]:
 
 
 def names_below(views: Sequence[View], bottom: Table | View, names: Sequence[str], verb: str) -> list[str]:
-    """The columns of `bottom` that a statement writes by these names of the first view. `views`: the outermost first.
+    """Translate column names of the outermost view to those of `bottom`. `views` lists the outermost first.
 
-    Raises: 0A000 for a column that a view computes, and 42601 for two that are the same below.
+    Raises: 0A000 for a computed view column, and 42601 if two names map to the same column.
     """
     asked = len(names)
     for view, below in zip(views, (*views[1:], bottom), strict=False):
@@ -230,7 +232,7 @@ def names_below(views: Sequence[View], bottom: Table | View, names: Sequence[str
 
 
 def with_domain_defaults(catalog: CatalogSnapshot, view: View) -> View:
-    """A view whose plain columns have the defaults of their domains. As in PostgreSQL, these precede the table's."""
+    """Give a view's plain columns the defaults of their domains. As in PostgreSQL, these override the table's."""
     given = {c.id: domain_default(c.domain, catalog) for c in view.columns if c.domain and c.default is None}
     if not any(given.values()):
         return view

@@ -1,7 +1,8 @@
-"""INSERT, UPDATE and DELETE through views: the table below is changed, by the names that the view gives its columns.
+"""Resolves INSERT, UPDATE and DELETE on views to the underlying table, mapping the view's column names.
 
-`view_columns` says which views allow that. Where a view has an INSTEAD OF trigger for the statement, its own rows are
-changed, and the functions of the triggers do the rest.
+`view_columns` determines which views are updatable. If a view has an INSTEAD OF trigger for the statement, the view's
+own rows are the target, and the trigger functions make the actual changes.
+
 Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (rewriteTargetView).
 """
 
@@ -37,11 +38,11 @@ from shardforge.sql.bind.walk import conjunction
 from shardforge.sql.catalog.descriptors import Column, Table, View
 
 NOT_STORED: Final = 0
-"""The id, among a view's columns, of those that are no column of the table."""
+"""The column id given to view columns that are not columns of the table."""
 
 
 class ViewCondition(NamedTuple):
-    """The WHERE of a view. Behind a `barrier`, no function may see a row that fails it."""
+    """A view's WHERE condition. With `barrier`, no function may see a row that fails it."""
 
     condition: Expression
     barrier: bool
@@ -56,23 +57,24 @@ def shown_rows(relation: Relation, conditions: Sequence[ViewCondition]) -> Relat
 
 @dataclass(frozen=True, slots=True)
 class ChangeTarget:
-    """The target of a change: a table or a view with triggers, and the views that lead to it, innermost first."""
+    """A DML target: a table or a view with INSTEAD OF triggers, and the views above it, innermost first."""
 
     table: Table
     named: Table
-    """The table with the columns, and under the name, that the statement uses; the ids are those of `table`."""
+    """`table` with the name and columns that the statement uses. The column ids are those of `table`."""
     alias: str
     views: tuple[View, ...] = ()
     triggered: View | None = None
-    """The view that `table` stands for."""
+    """The view with INSTEAD OF triggers that `table` represents, if any."""
 
     def _levels(self) -> Iterable[tuple[View, Table | View]]:
         """The views, each with the relation below it."""
         return zip(self.views, (self.triggered or self.table, *self.views), strict=False)
 
     def note(self, scope: Scope, attnums: Iterable[int], right: str) -> None:
-        """Note a right on columns of the table: for the statement on the outermost view, and for each view's owner on
-        what it shows."""
+        """Require a privilege on table columns: the user needs it on the outermost view, and each view's owner on the
+        relation below that view.
+        """
         changed, needs = set(attnums), scope.shared.env.needs
         levels: list[tuple[Table | View, Table]] = [(self.table, self.table)]
         for view in self.views:
@@ -87,7 +89,7 @@ class ChangeTarget:
                     inside.enter_context(needs.in_view(relation))
 
     def note_reads(self, scope: Scope) -> None:
-        """If the statement reads the outermost view, note that each view reads all it shows, as its owner."""
+        """If the statement reads the outermost view, require each view's owner to have SELECT on what it reads."""
         needs = scope.shared.env.needs
         if not self.views or not needs.reads(self.views[-1].id):
             return
@@ -98,7 +100,7 @@ class ChangeTarget:
                     needs.column(below.id, column.id)
 
     def check_written(self, names: Iterable[str], verb: str) -> None:
-        """Raise unless the views let a statement write these of its columns: 0A000, 42601."""
+        """Check that these columns of the outermost view are writable. Raises: 0A000, 42601."""
         if self.views:
             known = {column.name for column in self.named.columns}
             names_below(self.views[::-1], self.table, [name for name in names if name in known], verb)
@@ -108,7 +110,7 @@ class ChangeTarget:
         return with_view_defaults(self.views[::-1], self.table)
 
     def assigned(self) -> Table:
-        """`named` for SET, where DEFAULT is that of the named view alone."""
+        """`named` as SET uses it: DEFAULT means only the default of the outermost view."""
         if not self.views:
             return self.named
         pairs = zip(self.named.columns, self.views[-1].columns, strict=True)
@@ -132,13 +134,13 @@ class ChangeTarget:
         return found
 
     def visibility_tests(self, scope: Scope, row: Visible, policies: tuple[RowTest, ...]) -> tuple[RowTest, ...]:
-        """The tests that neither the table's `policies` nor a barrier view hides an existing row."""
+        """Tests that an existing row is hidden neither by the table's `policies` nor by a barrier view."""
         barriers = [at for at, view in enumerate(self.views) if view.has_option("security_barrier")]
         if not barriers:
             return policies
         guarded = replace_fields(self, views=self.views[: barriers[-1] + 1])
         message = f'conflicting row is not visible through security barrier view "{guarded.views[-1].name}"'
-        # They make one test, because a view's condition must not see a row that has failed an earlier one.
+        # Combine them into one test, because a view's condition must not see a row that failed an earlier one.
         conditions = [test.condition for test in policies] + [one.condition for one in guarded.conditions(scope, row)]
         passed = conjunction([BooleanTest(condition, "true", negated=False) for condition in conditions])
         return () if passed is None else (RowTest(message, passed),)
@@ -164,14 +166,14 @@ _RIGHTS: Final = {"INSERT": "a", "UPDATE": "w", "DELETE": "d"}
 
 
 def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> ChangeTarget:
-    """The target that a relation is. Raises: 55000 for a view that shows no table's rows one for one."""
+    """Resolve a relation to a DML target. Raises: 55000 for a view that is not updatable."""
     views: list[View] = []
     relation = found
     needs, right = scope.shared.env.needs, _RIGHTS[verb]
     needs.relation(found.id, right)
     if isinstance(found, View):
         require_unrestricted(scope, found)
-    stored = scope.shared.env.defines  # what carries it out is asked when it runs
+    stored = scope.shared.env.defines  # a definition's target is resolved when it runs
     while isinstance(relation, View) and not stored and not relation.fires_instead(_EVENTS[verb]):
         views.insert(0, with_domain_defaults(scope.shared.catalog, relation))
         relation = written_below(scope.shared.catalog, relation, verb)
@@ -183,7 +185,7 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
 
 
 def through_views(relation: Table | View, views: Sequence[View], alias: str) -> ChangeTarget:
-    """A relation that is named through some views, the innermost first."""
+    """The target for a relation that is accessed through `views`, innermost first."""
     table = named = relation.as_table() if isinstance(relation, View) else relation
     for view, below in zip(views, (relation, *views), strict=False):
         named = _renamed(view, below, named)
@@ -191,7 +193,7 @@ def through_views(relation: Table | View, views: Sequence[View], alias: str) -> 
 
 
 def _renamed(view: View, below: Table | View, named: Table) -> Table:
-    """The table with the view's columns: those of the table under their ids, others under `NOT_STORED`."""
+    """The table with the view's columns. Plain columns keep the table's ids, and the others get `NOT_STORED`."""
     known, plain = {column.name: column for column in shown_columns(named)}, sources(view, below)
     columns = []
     for column in view.columns:
@@ -201,7 +203,7 @@ def _renamed(view: View, below: Table | View, named: Table) -> Table:
 
 
 def _through(scope: Scope, view: View, below: Table | View, row: Visible) -> tuple[Visible, Expression | None]:
-    """A row below the view as the view shows it, and the view's condition over it."""
+    """Project an underlying row through a view. Returns the view's row and its WHERE condition."""
     select = select_of(view)
     inner, columns, condition = source_row(select, below, row), [], None
     with scope.inside(view, inner), scope.shared.env.needs.in_view(view):

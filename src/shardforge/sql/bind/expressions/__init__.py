@@ -1,6 +1,6 @@
-"""Binds expressions: each gets its type, and each implicit cast becomes explicit.
+"""Binds expressions: resolves their types and makes implicit casts explicit.
 
-A module registers the kinds of parse node that it binds with `bind.dispatch`. `resolution`, `coercion` and
-`polymorphic` hold PostgreSQL's rules for choosing functions and casts, and work on oids alone. `collation` runs over
-the bound tree afterwards, and substitutes sort keys where a collation decides.
+Each module registers the parse node types that it binds with `bind.dispatch`. `resolution`, `coercion` and
+`polymorphic` implement PostgreSQL's rules for choosing functions and casts, and work only on oids. `collation` is a
+later pass over the bound tree that substitutes sort keys wherever a collation affects the result.
 """

@@ -1,6 +1,8 @@
-"""Aggregate calls and GROUPING: found in an expression, computed by the query level that their arguments belong to.
+"""Binds aggregate calls and GROUPING.
 
-The call is kept with its level's `Scope`; the expression gets a reference to its column.
+An aggregate is computed by the query level that its arguments belong to. The call is stored in that level's `Scope`,
+and the enclosing expression gets a reference to its result column.
+
 Source: PostgreSQL 15, src/backend/parser/parse_agg.c (transformAggregateCall, check_agg_arguments).
 """
 
@@ -30,7 +32,7 @@ from shardforge.sql.types import oids
 def bind_aggregate(
     scope: Scope, node: Node, found: FunctionCandidate, arguments: Arguments, location: int
 ) -> Expression:
-    """An aggregate used as such."""
+    """Bind an aggregate call without OVER."""
     row = found.row
     made = make_aggregate(scope, node, found, arguments, location)
     if row.oid < FIRST_USER_OID:
@@ -39,12 +41,12 @@ def bind_aggregate(
 
 
 def collected(made: AggregateCall) -> AggregateCall:
-    """The arguments of all rows, for an aggregate of the database's own."""
+    """The call that collects the arguments of all rows, as input for a user-defined aggregate."""
     return replace(made, name=COLLECTED, type=oids.INTERNAL)
 
 
 def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], rows: Expression, result: int) -> Call:
-    """The value of such an aggregate over what was collected. It may have to wait, so no aggregation computes it."""
+    """Evaluate a user-defined aggregate over its collected input. It can block, so it runs after the aggregation."""
     row = found.row
     types = Const(tuple(arg.type for arg in args), oids.INTERNAL)
     effects = scope.shared.effects_of(row.oid)
@@ -55,7 +57,7 @@ def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], r
 def make_aggregate(
     scope: Scope, node: Node, found: FunctionCandidate, arguments: Arguments, location: int
 ) -> AggregateCall:
-    """The call itself, for an aggregate or for a window."""
+    """Build the call node, for use as a plain aggregate or as a window function."""
     row = found.row
     name = row.proname
     kind = "n" if row.oid >= FIRST_USER_OID else pgdata.aggregates()[row.oid].aggkind
@@ -118,7 +120,7 @@ def bind_filter(scope: Scope, node: Node) -> Expression | None:
 
 
 def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int) -> Expression:
-    """Hand the call to its level and refer to it."""
+    """Register the call with its query level, and return a reference to its result."""
     home = _level_of(scope, made, location)
     check_aggregate(home, location)
     for part in nodes(made):
@@ -137,7 +139,7 @@ def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int
 
 
 def _level_of(scope: Scope, made: AggregateCall, location: int) -> Scope:
-    """The level that computes a call. The arguments before WITHIN GROUP do not decide it. Raises: 42803."""
+    """The query level that computes a call. Direct arguments do not determine it. Raises: 42803."""
     if not made.direct_args:
         return home_of(scope, made)
     home = home_of(scope, replace(made, direct_args=()))
@@ -170,7 +172,7 @@ def _volatile(made: AggregateCall) -> bool:
 
 
 def home_of(scope: Scope, made: Any) -> Scope:
-    """The innermost level that owns a column used; this one when none is used."""
+    """The innermost level that owns a referenced column, or `scope` if no column is referenced."""
     used = {n.column for n in nodes(made) if isinstance(n, ColumnRef)}
     if used:
         for level in scope.levels():
@@ -183,7 +185,7 @@ def home_of(scope: Scope, made: Any) -> Scope:
 
 
 def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -> Expression:
-    """percentile_cont(...) WITHIN GROUP (ORDER BY ...) and its like."""
+    """Bind an ordered-set aggregate, such as percentile_cont(...) WITHIN GROUP (ORDER BY ...)."""
     if "over" in node:
         raise scope.shared.error(f"OVER is not supported for ordered-set aggregate {name[-1]}", "0A000", location)
     if node.get("agg_distinct"):
@@ -237,7 +239,7 @@ def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -
 
 
 def _hypothetical(scope: Scope, name: str, arguments: Arguments, count: int, location: int) -> tuple[Expression, ...]:
-    """Direct and sorted arguments brought to common types, pair by pair."""
+    """Coerce each direct argument and its sort key to a common type."""
     values = arguments.values
     if len(values) != 2 * count:
         raise scope.shared.error(

@@ -1,4 +1,4 @@
-"""ARRAY[...] and ROW(...) constructors.
+"""Binds ARRAY[...] and ROW(...) constructors.
 
 Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformArrayExpr, transformRowExpr).
 """
@@ -26,7 +26,7 @@ def _bind_array(scope: Scope, node: Node) -> Expression:
 
 
 def bind_array(scope: Scope, node: Node, target: int, typmod: int) -> Expression:
-    """ARRAY[...]; as the array type `target` when it is not 0, which gives each element its type."""
+    """Bind ARRAY[...]. A nonzero `target` is the array type, and each element is cast to match it."""
     elements: list[Expression] = []
     locations: list[int | None] = []
     nested = False
@@ -80,7 +80,7 @@ def _bind_row(scope: Scope, node: Node) -> Expression:
 
 
 def bind_row_items(scope: Scope, items: list[Node]) -> list[Expression]:
-    """The parts of a row constructor, stars expanded, literals left as they are."""
+    """Bind the items of a row constructor. Stars are expanded, and literals stay untyped."""
     found: list[Expression] = []
     for item in items:
         reference = item.get("ColumnRef")

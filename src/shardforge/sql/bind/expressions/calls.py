@@ -1,4 +1,4 @@
-"""Function calls: which function, its arguments in its own order with defaults and VARIADIC collected.
+"""Binds function calls: resolves the function, reorders arguments, adds defaults and collects VARIADIC arguments.
 
 Source: PostgreSQL 15, src/backend/parser/parse_func.c (ParseFuncOrColumn).
 """
@@ -49,7 +49,7 @@ from shardforge.sql.types.registry import is_row_type
 
 @dataclass(slots=True)
 class Arguments:
-    """A call's arguments as written: positional ones, then those with names."""
+    """A call's arguments as written: positional ones, then named ones."""
 
     values: list[Expression]
     locations: list[int | None]
@@ -110,7 +110,7 @@ def find_function(
 
 
 def _gives_way(found: FunctionCandidate | Ambiguous | Missing) -> bool:
-    """Whether another meaning of the call goes first, because PostgreSQL 15 would find no function."""
+    """Whether another interpretation of the call takes precedence, because PostgreSQL 15 has no such function."""
     return not isinstance(found, FunctionCandidate) or is_newer(found.row.oid)
 
 
@@ -157,7 +157,7 @@ def _no_function(
 
 
 def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: int) -> Expression | None:
-    """A one-argument call of a type's name, where no function fits exactly: a cast without a function."""
+    """Bind `typename(arg)` as a cast, if no function matches exactly and the cast needs no function."""
     if len(arguments.values) != 1 or arguments.names or arguments.variadic:
         return None
     if has_exact_function(name[-1], arguments.types, (), True):
@@ -189,8 +189,8 @@ def _cast_by_call(scope: Scope, target: int, written: str, arguments: Arguments,
 
 
 def _is_temporary(scope: Scope, type_oid: int) -> bool:
-    """Whether a type is in a temporary schema. There a session could make it hide a function from trusted code."""
-    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    """Whether a type is temporary. A session could use such a type to shadow a function in trusted code."""
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     if catalog is None or (found := catalog.type_by_id(type_oid)) is None:
         return False
     schema = catalog.schema_by_id(found.schema_id)
@@ -204,7 +204,7 @@ def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, locat
 
 
 def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) -> Expression | None:
-    """Bind `row.name` as a function of the row, where the row has no such column; None if there is no function."""
+    """Bind `row.name` as `name(row)`, for a row without such a column. None if there is no such function."""
     found = resolve(scope, (name,), (row.type,), (), expand=True)
     if not isinstance(found, FunctionCandidate) or found.row.prokind != "f":
         return None
@@ -213,7 +213,7 @@ def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) 
 
 
 def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expression | None:
-    """`name(row)` where no function fits: the row's column of that name."""
+    """Bind `name(row)` as `row.name`, if no function matches."""
     if len(name) != 1 or len(arguments.values) != 1 or not is_row_type(arguments.types[0]):
         return None
     (row,) = arguments.values
@@ -286,7 +286,7 @@ def _call_with(scope: Scope, node: Node, name: Sequence[str], arguments: Argumen
 
 
 def refuse_aggregate_clauses(scope: Scope, node: Node, allowed: Collection[str] = ()) -> None:
-    """Raises: 42809 for what only the call of an aggregate may have."""
+    """Raises: 42809 for clauses that only an aggregate call can have."""
     shown = ".".join(strings(node["funcname"]))
     for key, word in (
         ("agg_star", f"{shown}(*)"),
@@ -305,7 +305,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
     if row.oid < FIRST_USER_OID:
         require_implementation(scope.shared, row, location)
     if row.oid == COLLATION_FOR:
-        scope.shared.by_language = True  # so that it is looked for
+        scope.shared.by_language = True  # so that the collation pass runs
     elif row.oid >= FIRST_USER_OID:
         scope.shared.meet_routine(row.oid)
     args, result = complete_arguments(scope, found, arguments, location)
@@ -384,4 +384,4 @@ def _collected(scope: Scope, values: list[Expression], spread: int, location: in
 
 @binds("NamedArgExpr")
 def _bind_named_argument(scope: Scope, node: Node) -> Expression:
-    raise scope.shared.unsupported("a named argument in this place", node.get("location", 0))
+    raise scope.shared.unsupported("a named argument in this context", node.get("location", 0))

@@ -1,6 +1,8 @@
-"""Conversions made explicit: an expression of one type becomes an expression of another.
+"""Coerces expressions to other types by inserting explicit conversion nodes.
 
-Literals become values here, by the type's own input function; parameters take the first type asked of them.
+Untyped literals are parsed here by the target type's input function. A parameter takes the first type that it is
+coerced to.
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_type, coerce_type_typmod, coerce_record_to_complex).
 """
 
@@ -62,7 +64,7 @@ from shardforge.sql.types.registry import (
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 UNTYPED = (Const, Param, Collated)
-"""The expressions that may take the type of their place."""
+"""The expression types that can take their type from the context."""
 
 CASTING_TO_TEXT = {1285: 1283, 1290: 1289, 2003: 1258, 2004: 1258}
 """The polymorphic quote_literal, quote_nullable, textanycat and anytextcat, each with the function that it calls."""
@@ -73,7 +75,7 @@ _SAME_AS_GIVEN = frozenset(
 
 
 def type_name(scope: Scope, oid: int, typmod: int | None = None) -> str:
-    """The type's SQL name; row types of tables have their table's."""
+    """The SQL name of a type. A table's row type has the table's name."""
     shown = format_type(oid, typmod)
     row = pathways.element_of(oid) or oid
     relation = scope.shared.catalog.row_type(row) if row in ROW_OIDS or shown.startswith(UNNAMED) else None
@@ -81,7 +83,7 @@ def type_name(scope: Scope, oid: int, typmod: int | None = None) -> str:
 
 
 def array_over(scope: Scope, element: int, location: int | None) -> int:
-    """The array type over a type. Raises: 42704 when there is none, 0A000 for the row type of a table."""
+    """The array type of `element`. Raises: 42704 if there is none, 0A000 for a table's row type."""
     array = array_type_of(element)
     if array:
         return array
@@ -91,7 +93,7 @@ def array_over(scope: Scope, element: int, location: int | None) -> int:
 
 
 def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], location: int | None = None) -> Call:
-    """A call of a function whose arguments have its declared types already."""
+    """Build a call whose arguments already have the function's declared types."""
     row = pgdata.proc_by_oid(oid)
     assert row is not None, f"pg_proc has {oid}"
     require_implementation(shared, row, location)
@@ -102,7 +104,7 @@ def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], locati
 
 
 def variant_of(shared: Shared, row: pgdata.ProcRow) -> int:
-    """`Call.variant` for a function: 0 unless the version that the database reports gives other answers."""
+    """`Call.variant` for a function: 0 unless it behaves differently in the reported PostgreSQL version."""
     variant = pgdata.variants_of_18().get(row.oid, 0)
     if not variant:
         return 0
@@ -115,10 +117,10 @@ _implemented: set[int] = set()
 
 
 def require_implementation(shared: Shared, row: pgdata.ProcRow, location: int | None = None) -> None:
-    """0A000 unless the function can be run here. One of an extension needs EXECUTE."""
+    """Raise 0A000 if the function is not implemented. Require EXECUTE if it belongs to an extension."""
     if row.oid in pgdata.EXTENSION_OIDS:
         shared.env.needs.routine(row.oid)
-    if classifies(row.oid, row.prosrc):  # noted here, where every call passes
+    if classifies(row.oid, row.prosrc):  # recorded here because every call comes through here
         shared.classifies = True
     if row.oid in _implemented:
         return
@@ -135,7 +137,7 @@ def coerce_type(
     context: Coercion,
     location: int | None = None,
 ) -> Expression:
-    """`expression` as `target`; the conversion is known to exist. The modifier is not enforced here."""
+    """Coerce `expression` to `target`. The conversion must exist. The typmod is not enforced here."""
     if expression.type == target or target in _SAME_AS_GIVEN:
         return expression
     made = _coerced(scope, expression, target, typmod, context, location)
@@ -204,16 +206,16 @@ def _type_parameter(shared: Shared, param: Param, target: int, location: int | N
 
 
 def _stands_for(shared: Shared, value: Expression, target: int) -> bool:
-    """Whether a table's row may stand for one of another type. A child's may for its parent's.
+    """Whether a table's row can be used as the row type `target`, as a child's row can for its parent's.
 
-    A stored CHECK also goes on calling its function in a table that LIKE has made, and in a detached partition.
+    This also lets a stored CHECK keep calling its function in a table created with LIKE, and in a detached partition.
     """
     is_own = shared.definition.is_expression and isinstance(value, RowExpr) and value.whole
     return (is_own and shared.is_stored and is_row_type(target)) or target in ancestor_types(shared.catalog, value.type)
 
 
 def _as_other_row(scope: Scope, row: Expression, target: int) -> Expression:
-    """Such a row as one of that type: the columns of the same names. Raises: 42846."""
+    """Convert a row to another row type, matching columns by name. Raises: 42846."""
     shared = scope.shared
     own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
     assert wanted is not None, "a table's row type"
@@ -323,7 +325,7 @@ def _by_function(
 
 
 def _folded(row: pgdata.ProcRow, args: Sequence[Expression], target: int) -> Const | None:
-    """An immutable conversion of a constant, done now; None when it is not one, or fails (it may never run)."""
+    """Constant-fold an immutable conversion. None if that is not possible, or if it fails (it might never run)."""
     if row.provolatile != "i" or not row.proisstrict:
         return None
     values = [arg.value for arg in args if isinstance(arg, Const)]
@@ -341,7 +343,7 @@ def _folded(row: pgdata.ProcRow, args: Sequence[Expression], target: int) -> Con
 
 
 def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope: Scope) -> Expression:
-    """`expression` cut to its type's modifier."""
+    """Apply a type modifier, such as a length limit, to `expression`."""
     if typmod < 0 or expression.typmod == typmod:
         return expression
     target = expression.type
@@ -360,15 +362,15 @@ def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope:
         try:
             return Const(apply(expression.value), target, typmod)
         except DatabaseError:
-            pass  # It fails only if it is ever evaluated.
+            pass  # Raise the error only if the expression is evaluated.
     return LengthCoercion(expression, target, typmod, context == EXPLICIT)
 
 
 def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Binding | None:
-    """The function and the method of a cast that CREATE CAST has made."""
+    """The function and method of a user-defined cast (CREATE CAST), or None."""
     details = (context.name,)
     known = shared.definition.recall(Sort.CAST, (), ends, details)
-    catalog: Any = shared.catalog  # stored text is also read without one
+    catalog: Any = shared.catalog  # stored text can be bound without a catalog
     found = None if known is not None or catalog is None else catalog.routines.casts.get(ends)
     if found is None or context < pathways.CONTEXTS[found[1].context]:
         return known
@@ -380,7 +382,7 @@ def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Bindi
 
 
 def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
-    """The value by such a cast."""
+    """Convert `expression` with a user-defined cast. None if there is no such cast."""
     found = _own_cast(scope.shared, (expression.type, target), context)
     if found is None:
         return None
@@ -401,14 +403,14 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
 
 
 def with_own_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
-    """The arguments of a function. One that casts them to text would not know the user's casts, so these go first."""
+    """Apply user-defined text casts to the arguments of a function whose internal cast to text ignores them."""
     if function not in CASTING_TO_TEXT:
         return args
     return [(arg.type != oids.TEXT and _by_own_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
 
 
 def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, location: int | None) -> Expression:
-    """The value as CAST converts it. Raises: 42846 if there is no such cast."""
+    """Convert a value as CAST does. Raises: 42846 if there is no such cast."""
     made = coerce_to_target(scope, value, target, typmod, EXPLICIT, location)
     if made is None:
         message = f"cannot cast type {type_name(scope, value.type)} to {type_name(scope, target)}"
@@ -437,14 +439,14 @@ def coerce_to_target(
 
 
 def coerce_boolean(scope: Scope, expression: Expression, construct: str, location: int | None) -> Expression:
-    """A condition: boolean, not returning a set."""
+    """Coerce a condition to boolean. It must not return a set."""
     return coerce_to_specific(scope, expression, oids.BOOL, construct, location)
 
 
 def coerce_to_specific(
     scope: Scope, expression: Expression, target: int, construct: str, location: int | None
 ) -> Expression:
-    """An operand of a construct that takes one type only, such as LIMIT; not returning a set."""
+    """Coerce the operand of a construct that accepts one type, such as LIMIT. It must not return a set."""
     if expression.type != target:
         made = coerce_to_target(scope, expression, target, -1, ASSIGNMENT, location)
         if made is None:
@@ -500,7 +502,7 @@ def coerce_to_common(
 
 
 def common_typmod(expressions: Sequence[Expression], target: int) -> int:
-    """The modifier that all parts share, if they had the common type to begin with."""
+    """The typmod that all expressions share, if they all already have the type `target`; else -1."""
     first = expressions[0].typmod
     if first >= 0 and all(e.type == target and e.typmod == first for e in expressions):
         return first
@@ -508,7 +510,7 @@ def common_typmod(expressions: Sequence[Expression], target: int) -> int:
 
 
 def resolve_unknown(scope: Scope, expression: Expression, location: int | None) -> Expression:
-    """An expression that nothing gave a type is text."""
+    """Coerce an untyped expression to text."""
     if expression.type != oids.UNKNOWN:
         return expression
     return coerce_type(scope, expression, oids.TEXT, -1, IMPLICIT, location)
@@ -534,9 +536,9 @@ def or_with_texts[T](scope: Scope, values: Sequence[Expression], call: Callable[
 
 
 def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
-    """A field of a row value; of a row constructor, simply its part, unless the row's type gives another collation.
+    """Select a field of a row value. For a row constructor, return its item, unless that changes the collation.
 
-    Stored text keeps the constructor, because it depends on the row's type and on the other parts.
+    Text that will be stored keeps the constructor, because it depends on the row's type and on the other items.
     """
     if isinstance(expression, RowExpr):
         part = expression.args[offset]
@@ -552,10 +554,10 @@ def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int,
 
 
 def named_field(shared: Shared, row: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
-    """A field that the text names, and that a new definition so depends on."""
+    """Select a field by name, and record the dependency in a new definition."""
     found = shared.recorded_row(row)
     if found is not None:
         shared.definition.record_use(found.id, fields_of(found)[offset].id)
         if (lost := shared.lost_fields.get((shared.definition, row.type, offset))) is not None:
-            read_literal(shared, lost, type_oid, typmod, None)  # it raises, for NULL would be a wrong answer
+            read_literal(shared, lost, type_oid, typmod, None)  # raises, since NULL would be a wrong result
     return field_of(shared, row, offset, type_oid, typmod)

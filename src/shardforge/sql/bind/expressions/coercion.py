@@ -1,7 +1,7 @@
-"""PostgreSQL's rules for which type converts to which, and how. They work on oids alone. PURE.
+"""Implements PostgreSQL's rules for which types convert to which, and how. They work only on oids. PURE.
 
-Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (find_coercion_pathway, can_coerce_type,
-select_common_type), chapter 10.
+Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (find_coercion_pathway, can_coerce_type, select_common_type),
+chapter 10.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ BY_TEXT = Pathway("io")
 ARRAY = Pathway("array")
 
 _TO_MULTIRANGE = 4281
-"""int4multirange(int4range), which every multirange type has its like of."""
+"""int4multirange(int4range). Every multirange type has an equivalent function."""
 CONTEXTS = {"i": Coercion.IMPLICIT, "a": Coercion.ASSIGNMENT, "e": Coercion.EXPLICIT}
 
 
 def category(oid: int) -> str:
-    """pg_type.typcategory; row types of tables, which pg_type's own rows lack, are composite."""
+    """pg_type.typcategory. Table row types have no built-in pg_type row, and are composite."""
     found = find_type(oid)
     return "C" if found is None else found.category
 
@@ -80,13 +80,13 @@ def element_of(oid: int) -> int:
 
 
 def part_of(oid: int) -> int:
-    """The type that a subscript gives: an array's element, or a shape's coordinate or corner; else 0."""
+    """The result type of a subscript: an array's element, or a geometric value's coordinate or point; else 0."""
     found = find_type(oid)
     return found.element if found is not None and found.category == "G" else element_of(oid)
 
 
 def is_sub_array(oid: int) -> bool:
-    """Whether several of such values make an array with a dimension more. Of int2vector there is an array type."""
+    """Whether an array of such values is multidimensional. It is not for int2vector, which has an array type."""
     return bool(element_of(oid)) and not array_type_of(oid)
 
 
@@ -126,7 +126,7 @@ def pathway(target: int, source: int, context: Coercion) -> Pathway:
 
 
 def can_coerce(source: int, target: int, context: Coercion = Coercion.IMPLICIT) -> bool:
-    """Whether one value can be converted; polymorphic targets are for `can_coerce_all`."""
+    """Whether one value can be converted. For polymorphic targets, use `can_coerce_all`."""
     return (
         source == target
         or target == oids.ANY
@@ -138,7 +138,7 @@ def can_coerce(source: int, target: int, context: Coercion = Coercion.IMPLICIT) 
 
 
 def can_coerce_all(sources: Sequence[int], targets: Sequence[int], context: Coercion = Coercion.IMPLICIT) -> bool:
-    """Whether arguments of these types can be passed where these are declared."""
+    """Whether arguments of the `sources` types can be passed to parameters of the `targets` types."""
     generic = False
     for source, target in zip(sources, targets, strict=True):
         if source == target or target == oids.ANY:
@@ -151,11 +151,11 @@ def can_coerce_all(sources: Sequence[int], targets: Sequence[int], context: Coer
 
 
 def common_type(types: Sequence[int]) -> int | tuple[int, int]:
-    """The type that all of `types` become in UNION, CASE and the like; the pair at odds when there is none."""
+    """The common type for UNION, CASE and similar constructs, or the conflicting pair if there is none."""
     chosen = types[0]
     if chosen != oids.UNKNOWN and all(t == chosen for t in types):
         return chosen
-    settled = {oids.UNKNOWN, chosen}  # of thousands of types most are the same
+    settled = {oids.UNKNOWN, chosen}  # skip duplicates, as the list can have thousands of entries
     for candidate in types[1:]:
         if candidate in settled:
             continue

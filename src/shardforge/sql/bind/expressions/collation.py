@@ -1,7 +1,7 @@
-"""Puts a `CollationKey` wherever the order of texts decides in a bound tree. PURE.
+"""Inserts a `CollationKey` wherever a bound tree depends on the sort order of strings. PURE.
 
-Binding takes all text for ordered by its bytes. Where the database or a text of the statement has another collation,
-`ordered` goes over the whole tree afterwards. What follows it compares keys, and knows nothing of collations.
+The binder initially assumes that strings sort bytewise. If the database or any string in the statement has another
+collation, `ordered` then rewrites the whole tree. Later stages compare the keys, and are unaware of collations.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from shardforge.sql.types.collation.values import Order
 from shardforge.sql.types.json.jsonpath import JsonPath
 
 COLLATION_FOR: Final = 3162
-"""pg_collation_for("any"), which is given the answer."""
+"""pg_collation_for("any"), whose result is computed at bind time."""
 _SIGNS: Final = ("lt", "le", "gt", "ge")
 _COMPARED: Final = ("text_{}", "bpchar{}", "name{}", "name{}text", "text{}name", "citext_{}", "jsonb_{}")
 _THREE_WAY: Final = ("bttextcmp", "bpcharcmp", "btnamecmp", "btnametextcmp", "bttextnamecmp", "citext_cmp", "jsonb_cmp")
@@ -42,7 +42,7 @@ _OF_KEYS: Final = {
     **dict.fromkeys(_THREE_WAY, "byteacmp"),
     **dict.fromkeys((*_OF_PARTS, "width_bucket_array"), ""),
 }
-"""The functions that compare texts, each with the one that does the same for their keys; "": it takes keys too."""
+"""Maps each string comparison function to its equivalent on sort keys; "" if it accepts keys itself."""
 _EXTREMES: Final = frozenset(
     f"{kind}_{end}" for kind in ("text", "bpchar", "citext", "array", "record") for end in ("larger", "smaller")
 )
@@ -53,13 +53,13 @@ _DECIDING: Final = frozenset(
 )
 _CHANGES: Final = frozenset((tree.Insert, tree.Update, tree.Delete))
 _DEFINITIONS: Final = frozenset(("generated", "checks", "index_expressions", "index_predicates"))
-"""The fields of a change that hold stored expressions of its table."""
+"""The fields of a DML node that hold its table's stored expressions."""
 
 
 def ordered[T](bound: T, shared: Shared, table: Table | None = None) -> T:
-    """Rewrite a bound tree so that texts sort by their collations. `table`: it is a definition of that table.
+    """Rewrite a bound tree so that strings sort by their collations.
 
-    Raises: 42P21, 42P22, 0A000.
+    Pass `table` if the tree is a stored expression of that table. Raises: 42P21, 42P22, 0A000.
     """
     texts = derivation(bound, shared, table)
     if texts is None:
@@ -73,14 +73,14 @@ def ordered[T](bound: T, shared: Shared, table: Table | None = None) -> T:
 
 
 def ordered_around(value: Expression, shared: Shared, wrap: Callable[[Expression], Expression]) -> Expression:
-    """`ordered(wrap(value))` for a value that is ordered already. It has lost its COLLATE clauses, so it is skipped."""
+    """Like `ordered(wrap(value))`, but skips `value`, which is already rewritten and has lost its COLLATE clauses."""
     inner = tree.Param(0, value.type, value.typmod)
     made: Expression = replaced(ordered(wrap(inner), shared), {id(inner): value})
     return made
 
 
 def derivation(bound: object, shared: Shared, table: Table | None = None) -> Derivation | None:
-    """The collations in a bound tree; None if all its texts have the order of bytes, and no letters matter."""
+    """Derive the collations in a bound tree. None if all strings sort bytewise and use default character classes."""
     default, letters = _defaults(shared, table)
     if not (shared.by_language or shared.classifies or default) and letters == UNICODE_LETTERS:
         return None
@@ -88,7 +88,7 @@ def derivation(bound: object, shared: Shared, table: Table | None = None) -> Der
 
 
 def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple[tree.OutputColumn, ...]:
-    """The columns of a result with their collations."""
+    """The result columns, annotated with their collations."""
     found = ((one, texts.of_output(one), texts.of_fields(tree.ColumnRef(one.column, one.type))) for one in columns)
     return tuple(
         replace(one, collation=name, field_collations=fields) if name != "" or fields else one
@@ -97,25 +97,28 @@ def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple
 
 
 def _defaults(shared: Shared, table: Table | None) -> tuple[str | None, Letters]:
-    """The default order and letters. A table has its own, even before it has an index. A stand-in for one has none."""
+    """The default sort order and character classes.
+
+    A table has its own, even before it has an index. A placeholder table has none, and uses the database's.
+    """
     if table is not None and (table.storage_id or table.indexes):
         return table.text_order, table.letters
-    if shared.catalog is None:  # stored text is also read without one
+    if shared.catalog is None:  # stored text can be bound without a catalog
         return "", UNICODE_LETTERS
     return shared.catalog.database.text_order, shared.catalog.database.letters
 
 
 class _Ordering:
-    """The rewrite of one tree."""
+    """Rewrites one tree to compare sort keys."""
 
     def __init__(self, texts: Derivation, shared: Shared) -> None:
         self._texts = texts
         self._shared = shared
         self._made: dict[int, Any] = {}
-        """By the id() of nodes, so that one which stands in two places is still one afterwards."""
+        """Rewritten nodes by the id() of the original, so that a shared node remains shared."""
 
     def apply(self, value: Any) -> Any:
-        """Rewrite any part of the tree to use sort keys where order decides."""
+        """Rewrite a subtree to use sort keys wherever order matters."""
         kind: Any = type(value)
         if kind is tuple:
             items = tuple([item if type(item) in ENDS else self.apply(item) for item in each(value)])
@@ -155,7 +158,7 @@ class _Ordering:
         return _Ordering(Derivation((), self._shared, *_defaults(self._shared, table), stored=True), self._shared)
 
     def _change(self, node: Any) -> Change | None:
-        """The rewrite of a node whose result depends on an order. It is given the node with its parts rewritten."""
+        """The rewrite for an order-dependent node, or None. It is applied after the node's children are rewritten."""
         order_for = self._texts.order
         match node:
             case tree.Call():
@@ -204,7 +207,7 @@ class _Ordering:
         return (lambda made: tree.CollatedCall(made.name, made.args, order, made.type)) if order else None
 
     def _variant(self, proc: int, args: Sequence[Expression]) -> Change | None:
-        """The replacement of a function by its variant for the letters of the arguments' collation."""
+        """The rewrite that selects a function's variant for the character classes of the arguments' collation."""
         texts, source = self._texts, source_of(proc)
         if not ctypes.classifies(proc, source):
             if not (texts.letters.ascii_ctype and _finds_words(proc)):
@@ -235,7 +238,7 @@ class _Ordering:
 
 
 def _with_ascii_path(node: Any) -> Change | None:
-    """The rewrite of a node that evaluates a jsonpath, whose like_regex has the default collation. Raises: 0A000."""
+    """The rewrite for a jsonpath evaluation, whose like_regex uses the default collation. Raises: 0A000."""
     match node:
         case JsonQuery() | JsonRows() | JsonColumn() if node.path is not None:
             return lambda made: replace(made, path=_ascii_path(made.path))
@@ -243,7 +246,9 @@ def _with_ascii_path(node: Any) -> Change | None:
             return lambda made: replace(made, args=(made.args[0], _ascii_path(made.args[1]), *made.args[2:]))
         case tree.ScalarArrayOp(proc=proc) if source_of(proc).startswith("jsonb_path_"):
             hint = "Test each path by itself, for example in EXISTS over unnest."
-            raise unsupported("ANY or ALL over jsonpath in a database with the letters of the locale C", hint=hint)
+            raise unsupported(
+                "ANY or ALL over jsonpath in a database with the character classes of locale C", hint=hint
+            )
     return None
 
 
@@ -254,7 +259,7 @@ def _ascii_path(path: Expression) -> Expression:
 
 
 def _finds_words(proc: int) -> bool:
-    """Whether a function follows LC_CTYPE, and not a collation. Raises: 0A000 if it lacks the variant for ASCII."""
+    """Whether a function follows LC_CTYPE instead of a collation. Raises: 0A000 if it has no ASCII variant."""
     row = pgdata.proc_by_oid(proc)
     if row is not None and row.proname in ctypes.INSPECTING_WORDS:
         raise unsupported(f"{row.proname} in a database with LC_CTYPE C", hint="Use to_tsvector.")
@@ -269,14 +274,14 @@ def _of_keys(proc: int) -> pgdata.ProcRow:
 
 
 def _with_collations(value: Expression, fields: tuple[str, ...]) -> Expression:
-    """An argument for a routine. A `record` takes the collations of its fields along, as no type will tell them."""
+    """Attach the field collations to a `record` argument of a routine, since its type does not carry them."""
     if not fields:
         return value
     return tree.CollatedCall("collated_row", (value, tree.Const(fields, oids.INTERNAL)), "", oids.RECORD)
 
 
 def _ranked(call: tree.AggregateCall, orders: Sequence[Order]) -> tree.AggregateCall:
-    """A hypothetical-set aggregate whose given values and sorted columns have the same orders, pair by pair."""
+    """Rewrite a hypothetical-set aggregate so that each direct argument and its sort column use the same order."""
     columns = map(keyed, call.args, orders)
     keys = tuple(replace(key, expression=column) for key, column in zip(call.order_by, columns, strict=True))
     return replace(call, direct_args=tuple(map(keyed, call.direct_args, orders)), order_by=keys)

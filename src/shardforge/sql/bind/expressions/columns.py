@@ -1,4 +1,4 @@
-"""Column references: names to columns, whole rows, fields, and what to say when there is no such name.
+"""Binds column references: resolves names to columns, whole rows, fields and routine variables.
 
 Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformColumnRef), parse_relation.c.
 """
@@ -69,7 +69,7 @@ def _bind_column_ref(scope: Scope, node: Node) -> Expression:
 
 
 def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
-    """The FROM item and column that a dotted name means; None for a variable, and for a name that means nothing."""
+    """The FROM item and column that a dotted name refers to. None for a variable or an unknown name."""
     if len(names) > 1:
         row, name = resolve_qualifier(scope, names, location)
         if row is None:
@@ -86,7 +86,7 @@ def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
 
 
 def _note_columns(scope: Scope, meanings: Meanings, node: Node, columns: list[tuple[Visible, RangeColumn]]) -> None:
-    """Note the columns that a name or a `*` of a new definition stands for, and qualified names for them."""
+    """For a new definition, record the columns that a name or `*` refers to, and their qualified names."""
     definition = definition_of(node)
     if isinstance(definition, NewDefinition):
         for _, column in columns:
@@ -97,7 +97,7 @@ def _note_columns(scope: Scope, meanings: Meanings, node: Node, columns: list[tu
 
 
 def _qualified_name(scope: Scope, visible: Visible, column: RangeColumn) -> list[str]:
-    """A name that means only this column, with its item if that is possible. It is empty if there is none."""
+    """An unambiguous name for this column, qualified if possible. Empty if there is none."""
     for names in ([visible.alias or column.item.alias or "", column.name], [column.name]):
         with suppress(QueryError):  # the name is ambiguous
             found = _referent(scope, names, 0)
@@ -152,7 +152,7 @@ _NO_COLUMNS = {
 
 
 def find_column(scope: Scope, name: str, location: int | None) -> Expression | None:
-    """The column that an unqualified name means; None when there is none. Raises 42702."""
+    """Resolve an unqualified column name. None if there is no such column. Raises: 42702."""
     found = _visible_column(scope, name, location)
     if found is not None:
         return scope.use(found[2], found[0], location)
@@ -179,7 +179,7 @@ def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scop
 
 
 def _stored_items(scope: Scope) -> list[tuple[Scope, Visible]]:
-    """The items whose system columns a bare name may mean, the innermost first."""
+    """The items whose system columns an unqualified name can refer to, innermost first."""
     return [
         (level, visible)
         for level in scope.levels()
@@ -199,7 +199,7 @@ def _system_column(scope: Scope, name: str, location: int | None) -> Expression 
 
 
 def _is_stored(item: RangeItem) -> bool:
-    """Whether the item is a table, a catalog table included: such have system columns."""
+    """Whether the item is a table or catalog table. Only those have system columns."""
     return item.table is not None or isinstance(item, VirtualItem)
 
 
@@ -216,7 +216,7 @@ def _system_of(scope: Scope, home: Scope, item: RangeItem, name: str, location: 
 
 
 def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int | None) -> Expression:
-    """A system column of a row at hand: what follows from its stored columns, or nothing."""
+    """A system column of a `RowItem`: derived from its stored columns if possible, otherwise 0."""
     type_oid = SYSTEM_COLUMNS[name][1]
     assert item.table is not None, "a row at hand is a table's"
     if name == "tableoid" and item.owner is not None:
@@ -228,7 +228,7 @@ def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int |
         return ColumnRef(item.xmax, type_oid)
     if name not in ("ctid", "xmin"):
         return Const(0, type_oid)
-    if not item.table.layouts:  # the table is being made
+    if not item.table.layouts:  # the table is being created
         raise scope.shared.error(f'system column "{name}" reference in check constraint is invalid', "42P10", location)
     by_number = {column.attnum: column for column in item.columns}
     virtual = {column.id for column in item.table.columns if column.virtual}
@@ -250,7 +250,7 @@ def _check_lateral(scope: Scope, visible: Visible, location: int | None) -> None
 
 
 def find_relation(scope: Scope, schema: str | None, name: str, location: int | None) -> tuple[Scope, Visible] | None:
-    """The FROM item that a relation name means. Raises 42P09."""
+    """Resolve a relation name to a FROM item. Raises: 42P09."""
     wanted = 0
     if schema is not None:
         try:
@@ -313,7 +313,7 @@ def _qualified(scope: Scope, names: list[str], location: int) -> Expression:
 
 
 def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tuple[Scope, Visible] | None, str]:
-    """The FROM item that all but the last of `names` mean, and the last name."""
+    """Resolve all but the last of `names` to a FROM item. Returns that item and the last name."""
     *qualifier, column = names
     if len(qualifier) == 3:
         if qualifier[0] != scope.shared.catalog.database.name and not scope.shared.is_stored:
@@ -365,7 +365,7 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
         return scope.use(item.scalar, home, location)
     row_type = visible.row_type or item.row_type
     columns = [c for c in visible.columns if not c.hidden and (c.name or row_type)]
-    # A table's row has the names of its type, whatever aliases the query gives the columns.
+    # A table's row keeps the field names of its type, regardless of column aliases.
     own = relation_fields(scope.shared, row_type) if row_type else None
     row = RowExpr(
         tuple(scope.use(column, home, location) for column in columns),

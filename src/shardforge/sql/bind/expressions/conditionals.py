@@ -1,4 +1,4 @@
-"""CASE, COALESCE, GREATEST and LEAST.
+"""Binds CASE, COALESCE, GREATEST and LEAST.
 
 Source: PostgreSQL 15, src/backend/parser/parse_expr.c; section 10.5.
 """
@@ -51,7 +51,7 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
     default = node.get("defresult")
     otherwise = None if default is None else bind(scope, default)
     scope.srf_forbidden = before
-    # PostgreSQL looks at ELSE first.
+    # PostgreSQL considers ELSE first when it chooses the common type.
     parts = [Const(None, oids.UNKNOWN) if otherwise is None else otherwise, *results]
     sites = [None if default is None else location_of(default), *locations]
     target = choose_common_type(scope, parts, "CASE", sites)
@@ -62,7 +62,7 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
     if otherwise is not None:
         otherwise = coerce_to_common(scope, otherwise, target, "CASE/ELSE", sites[0])
         if isinstance(otherwise, Const) and otherwise.value is None:
-            otherwise = None  # ELSE NULL says nothing
+            otherwise = None  # same as no ELSE
     typmod = common_typmod(parts, target)
     calls = (part for part in nodes(subject) if isinstance(part, Call))
     once = any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
@@ -71,7 +71,7 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
 
 def _common_arguments(scope: Scope, node: Node, construct: str) -> tuple[tuple[Expression, ...], int, int]:
     before = scope.srf_forbidden
-    if construct == "COALESCE":  # those of GREATEST and LEAST may be sets
+    if construct == "COALESCE":  # GREATEST and LEAST allow set-returning arguments
         _forbidding_sets(scope, construct)
     args = [bind(scope, arg) for arg in node["args"]]
     scope.srf_forbidden = before

@@ -1,6 +1,7 @@
-"""Reads a literal as a value of the type that its place asks for.
+"""Parses an untyped literal as a value of the type that its context requires.
 
-A definition keeps the value of each literal whose meaning could change: a label, the name of an object, and a time.
+A stored definition records the value of each literal whose meaning could change later: enum labels, object names, and
+dates and times.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _INVALID_SYNTAX: Final = ("22P02", "22007")
 
 
 def read_literal(shared: Shared, text: str | None, target: int, typmod: int, location: int | None) -> Expression:
-    """A literal read by the input function of `target`, or a row of them for a composite type."""
+    """Parse a literal with the input function of `target`. A composite literal becomes a row of constants."""
     try:
         return _read(shared, text, target, typmod)
     except DatabaseError as error:
@@ -74,7 +75,7 @@ def _read(shared: Shared, text: str | None, target: int, typmod: int, *, is_part
     if known is not None:
         return Const(input_function(target, STORED_TEXT)(known.value), target)
     for known in shared.definition.namesakes(Sort.CONSTANT, (text,)) if target in DATETIMES else ():
-        if known.types[0] in DATETIMES:  # ALTER TABLE has given its column another of these types
+        if known.types[0] in DATETIMES:  # ALTER TABLE changed the column to another date/time type
             return Const(input_function(target, shared.env.settings)(known.value), target)
     value = input_function(target, shared.env.settings, typmod)(text)
     shared.definition.record(
@@ -84,13 +85,17 @@ def _read(shared: Shared, text: str | None, target: int, typmod: int, *, is_part
 
 
 def _may_change(target: int) -> bool:
-    """Whether a rename, DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
+    """Whether a literal of this type can depend on a rename, DateStyle, IntervalStyle or the time zone."""
     inner = range_of(target) or subtype_of(target)
     return _may_change(inner) if inner else target in DATETIMES or target == oids.INTERVAL or target in ENUM_OIDS
 
 
 def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
-    """The oid of a literal of a reg* type. A role makes no dependency, so a stored query could meet its namesake."""
+    """The oid of a reg* literal.
+
+    Stored queries cannot contain regrole constants: a role creates no dependency, so the name could later refer to
+    another role.
+    """
     definition = shared.definition
     if target == oids.REGROLE and definition.has_bindings and not (definition.is_fixed or definition.is_expression):
         hint = "Write to_regrole('name') to look the role up at each use."
@@ -98,7 +103,7 @@ def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
     known = definition.recall(Sort.CONSTANT, (text,), (target,))
     if known is not None and (definition.is_expression or written_oid(text) is None):  # see `references`
         return known.oid
-    with shared.within({}):  # the types in a signature are no names of the definition
+    with shared.within({}):  # keep a signature's type names out of the definition
         oid = lookup_reg_literal(shared, target, text)
     is_part = is_part or target == oids.REGROLE
     definition.record_object(Binding(Sort.CONSTANT, (text,), (target,), oid=oid), is_part=is_part)
@@ -106,7 +111,7 @@ def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
 
 
 def _row(shared: Shared, text: str, row: RowType) -> Expression:
-    """Stored text has each field by itself, so that names and labels in it can change."""
+    """Parse a composite literal field by field, so that stored text tracks renames of names and labels in it."""
     fields, count = parse_record(text), len(shared.definition.columns(row))
     fields = [] if fields == [None] and not count else fields
     check_count(text, len(fields), count)
@@ -117,7 +122,7 @@ def _row(shared: Shared, text: str, row: RowType) -> Expression:
         except QueryError as error:
             if field is None or not shared.definition.is_fixed or error.sqlstate not in _INVALID_SYNTAX:
                 raise
-            # The column has got a type without this value. It is NULL, as if it had been dropped and added.
+            # The value is invalid for the column's new type. Use NULL, as if the column were dropped and re-added.
             args.append(_field(shared, None, column))
             shared.lost_fields[shared.definition, row.type_oid, offset] = field
     return RowExpr(tuple(args), tuple(column.name for column in fields_of(row)), row.type_oid)
@@ -131,7 +136,7 @@ def _field(shared: Shared, text: str | None, column: Column) -> Expression:
         except QueryError:
             if not shared.definition.is_fixed:
                 raise
-            return read  # the column has become narrower, and PostgreSQL keeps the value too
+            return read  # the column was narrowed; PostgreSQL keeps the value too
         return Const(value, column.type_oid, column.typmod)
     if isinstance(read, IoCast) and column.typmod >= 0:
         return LengthCoercion(read, column.type_oid, column.typmod, False)
@@ -139,14 +144,14 @@ def _field(shared: Shared, text: str | None, column: Column) -> Expression:
 
 
 def by_column[T](shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:
-    """Each of today's columns with its value, from values in the places that the text knows. A later one has None."""
+    """Pair each current column with its value, given values in the text's original order. A newer column gets None."""
     pairs = zip(shared.definition.columns(row), values, strict=False)
     given = {column.id: value for (_, column), value in pairs if column is not None}
     return [(column, given.get(column.id)) for column in fields_of(row)]
 
 
 def value_of(literal: Expression) -> Any:
-    """The value of a literal of a definition."""
+    """The constant value of a literal in a definition."""
     if isinstance(literal, RowExpr):
         return Record(map(value_of, literal.args), tuple(arg.type for arg in literal.args), literal.names)
     assert isinstance(literal, Const), "a definition reads its literals at once"

@@ -1,6 +1,7 @@
-"""The domain of an expression, for the few functions and statements that ask for it.
+"""Infers the domain of an expression, for the few functions and statements that need it.
 
-Bound values have only the type below, so the domain is derived afterwards from where a value comes from.
+Bound expressions carry only the base type, so the domain is derived afterwards from the value's origin.
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (select_common_type, enforce_generic_type_consistency).
 """
 
@@ -29,17 +30,17 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_array, is_row_type
 
 WITH_DOMAINS: Final = "withDomains"
-"""Marks a SelectStmt whose output columns are to name their domains. Those of a view's query always do."""
+"""Marks a SelectStmt whose output columns must report their domains. Those of a view's query always do."""
 _ASKING: Final = POPULATING | {"pg_typeof"}
 _ELEMENTS: Final = (oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY)
 _ARRAYS: Final = (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY)
 
 
 def heeding_domain(scope: Scope, call: Call) -> Expression:
-    """A call with what it must know of the domain of its first argument. Stored text has none: it is bound again."""
+    """Pass the first argument's domain to a call that needs it. Skipped for text that is stored and rebound later."""
     if call.name not in _ASKING or call.proc >= FIRST_USER_OID:
         return call
-    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     domain = 0 if catalog is None or scope.shared.env.keep_conversions else Domains(scope).of(call.args[0])
     if not domain:
         return call
@@ -50,8 +51,8 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
 
 
 def with_polymorphic_domain(scope: Scope, call: Call) -> Call:
-    """A call of a user's function with the domain that its polymorphic arguments have. Its body checks that."""
-    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    """Annotate a user-defined function call with the domain of its polymorphic arguments, which its body checks."""
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     if call.proc < FIRST_USER_OID or catalog is None or scope.shared.env.keep_conversions:
         return call
     domain = Domains(scope).of_element(call)
@@ -64,7 +65,7 @@ def declared_domain(declared: int, element: int) -> int:
 
 
 def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
-    """A query whose output columns name their domains, and have the modifiers of those."""
+    """Annotate a query's output columns with their domains, and give them those domains' typmods."""
     domains, columns = Domains(scope), []
     domains.note(walk.nodes(query.root))
     checked: Domains | None = None
@@ -83,13 +84,13 @@ def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
 
 
 def differ_in_domain(scope: Scope, one: Expression, other: Expression) -> bool:
-    """Whether the common type of two values is not the domain that one of them has."""
+    """Whether two values differ in their domain, so that their common type is the base type."""
     domains = Domains(scope)
     return domains.of(one) != domains.of(other)
 
 
 def _type_below(catalog: CatalogSnapshot, domain: int) -> WrittenType | None:
-    """None for no domain, and for the array over a domain of arrays, which is not supported."""
+    """A domain's base type. None for no domain, and for an array of a domain over an array (unsupported)."""
     found = catalog.domain_by_id(domain) if domain else None
     if found is None or (domain % 2 and is_array(found.type_oid)):
         return None
@@ -97,18 +98,18 @@ def _type_below(catalog: CatalogSnapshot, domain: int) -> WrittenType | None:
 
 
 class DomainCollation(str):
-    """The collation of a record's field that has a domain. A record does not know the domain itself."""
+    """The collation that a record's field gets from its domain. The record does not store the domain itself."""
 
     __slots__ = ()
 
 
 class Domains:
-    """Derives domains in a scope that is being bound, and in the trees that it is given."""
+    """Infers domains in the scope being bound, and in the trees passed to `note`."""
 
     def __init__(self, scope: Scope, *, checked: bool = False) -> None:
-        """With `checked`, a value has a domain only if it has passed the domain's rules.
+        """With `checked`, a value has a domain only if it has passed the domain's constraints.
 
-        A client's parameter, a column of a definition list, and an OUT parameter may have not.
+        A client's parameter, a column of a column definition list, and an OUT parameter might not have.
         """
         self._scope, self._shared, self._checked = scope, scope.shared, checked
         self._parameters = {} if checked else scope.shared.env.parameter_domains
@@ -118,7 +119,7 @@ class Domains:
         self._sources: dict[ColumnId, tuple[Any, ...]] = {}
 
     def note(self, nodes: Iterable[Any]) -> None:
-        """Learn where the columns of a tree come from."""
+        """Record the origin of each column in a tree."""
         for node in nodes:
             if isinstance(node, tree.Scan | tree.VirtualScan) and node.table is not None:
                 shift = isinstance(node, tree.VirtualScan)  # it counts its columns from 0
@@ -135,7 +136,7 @@ class Domains:
                     self._sources[column] = first, *others
 
     def of(self, value: Any) -> int:
-        """The oid of the domain of an expression or column, or of the array over one; 0 for none."""
+        """The oid of the domain (or array of a domain) of an expression or column; 0 for none."""
         if id(value) in self._shared.base_casts:
             return 0
         match value:
@@ -170,9 +171,9 @@ class Domains:
         return 0
 
     def null_paths(self, value: Any, type_oid: int, domain: int, passed: tuple[ColumnId, ...] = ()) -> NullPaths:
-        """The parts of an expression or column that have the domains of a target already.
+        """The parts of an expression or column that already have the target's domains.
 
-        `passed` has the columns that have led here, since a recursive query refers to itself.
+        `passed` lists the columns visited so far, because a recursive query refers to itself.
         """
         if domain and self.of(value) == domain:
             return EVERYWHERE
@@ -236,7 +237,7 @@ class Domains:
         return 0 if row is None else self._of_polymorphic(call, row.prorettype)
 
     def _of_polymorphic(self, call: tree.Call | tree.AggregateCall | tree.WindowCall, result: int) -> int:
-        """What a polymorphic result or OUT parameter has, if all polymorphic arguments agree on a domain."""
+        """The domain of a polymorphic result or OUT parameter, if all polymorphic arguments agree on one."""
         is_checked = call.proc < FIRST_USER_OID or (isinstance(call, tree.Call) and call.domain != 0)
         if result not in (*_ELEMENTS, *_ARRAYS) or (self._checked and not is_checked):
             return 0
@@ -257,13 +258,13 @@ class Domains:
         if column not in self._known and column not in self._sources:
             self._note_scope(column)
         if column not in self._known:
-            self._known[column] = 0  # meanwhile: a recursive query refers to itself
+            self._known[column] = 0  # placeholder, since a recursive query refers to itself
             written = self._shared.ungrouped.get(column)
             self._known[column] = self._common(self._sources.get(column, ()) if written is None else (written,))
         return self._known[column]
 
     def _note_scope(self, column: ColumnId) -> None:
-        """Learn of a column whose query is still being bound."""
+        """Record the origin of a column whose query is still being bound."""
         for level in self._scope.levels():
             self._sources.update((own, (call,)) for own, call in level.aggregates.items())
             self._sources.update((own, (call,)) for window in level.windows for own, call in window.calls)
@@ -273,7 +274,8 @@ class Domains:
             found = level.own.get(column)
             if found is None:
                 continue
-            table = found.item.table or self._shared.catalog.relation_by_id(found.table)  # a new one is in no catalog
+            # A new table is not in the catalog.
+            table = found.item.table or self._shared.catalog.relation_by_id(found.table)
             if not isinstance(found.item, TableItem | VirtualItem) and found.item.table is None:
                 self.note(walk.nodes(found.item.build()))
             elif isinstance(table, Table | VirtualTable):
@@ -283,5 +285,5 @@ class Domains:
 
 
 def _array_over(domain: int) -> int:
-    """The array over a domain has the next oid."""
+    """The array type of a domain, which has the next oid."""
     return domain | 1 if domain else 0

@@ -1,6 +1,7 @@
-"""Which collation an expression has. It comes from columns and COLLATE, through expressions and subqueries. PURE.
+"""Derives collations, propagating them from columns and COLLATE through expressions and subqueries. PURE.
 
-A row has no collation, but each of its fields has one. They travel with the row as a text's collation does.
+A row has no collation, but each of its fields has one. Field collations propagate with the row in the same way.
+
 Source: PostgreSQL 15, src/backend/parser/parse_collate.c.
 """
 
@@ -44,7 +45,7 @@ _ROWS: Final = (oids.RECORD, oids.RECORD_ARRAY)
 
 
 class _Strength(IntEnum):
-    """Where a collation comes from. The stronger one wins."""
+    """The origin of a collation. The stronger one wins."""
 
     DEFAULT = 0
     CATALOG = 1
@@ -53,14 +54,14 @@ class _Strength(IntEnum):
 
 
 class _Collation(NamedTuple):
-    """The collation of a text, or of each field of a row. More than one name means a conflict."""
+    """The collation of a string, or of each field of a row. More than one name means a conflict."""
 
     strength: _Strength = _Strength.DEFAULT
     names: tuple[str, ...] = ()
     fields: tuple[_Collation, ...] = ()
 
     def passed_on(self) -> _Collation:
-        """The collation that others see in a column or a field with this value. No clause counts there."""
+        """The collation of a column or field that holds this value. An explicit COLLATE becomes implicit there."""
         if self.strength is not _Strength.CLAUSE:
             return self
         names = tuple(name for name in self.names if name != "default")
@@ -69,7 +70,7 @@ class _Collation(NamedTuple):
 
 _DEFAULT: Final = _Collation()
 _OF_CATALOG: Final = _Collation(_Strength.CATALOG, ("C",))
-"""The collation of the type `name`, and of the texts in catalog tables."""
+"""The collation of the type `name`, and of strings in catalog tables."""
 
 
 def _implicit(name: str) -> _Collation:
@@ -77,29 +78,29 @@ def _implicit(name: str) -> _Collation:
 
 
 class Derivation:
-    """The collations of the texts among the nodes of one tree."""
+    """Derives the collations of the string expressions in one tree."""
 
     def __init__(
         self, nodes: Iterable[Any], shared: Shared, default: str | None, letters: Letters, *, stored: bool = False
     ) -> None:
-        """`default` is as `Table.text_order`. `stored`: the tree is a definition of a table, whose rows rely on it."""
+        """`default` is like `Table.text_order`. `stored` is set for a table expression, on which stored rows depend."""
         self.default = default
         self.letters = letters
         self.stored = stored
-        catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+        catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
         self.knows_ctypes = catalog is None or catalog.database.revision >= _CTYPES_SINCE
-        """Whether COLLATE "C" has its own letters, and ILIKE follows Turkish in definitions."""
+        """Whether COLLATE "C" has its own character classes, and ILIKE follows Turkish case rules in definitions."""
         self._shared = shared
         self._known = {column: _implicit(name) for column, name in shared.collations.items()}
         self._sources: dict[ColumnId, tuple[Expression | ColumnId, ...]] = {}
         """The sources of the values of each subquery column."""
         self._inline: set[ColumnId] = set()
-        """The columns that stand for a part of an expression, such as an aggregate. A COLLATE in it counts outside."""
+        """Columns that represent part of an expression, such as an aggregate. A COLLATE inside them stays explicit."""
         self._row_types: dict[int, _Collation] = {}
         self._older: dict[tuple[ColumnId, str], str] = {}
-        """The recorded order for a column and a nondeterministic order, where its index has an older library."""
+        """Maps (column, nondeterministic order) to the order recorded by its index, if that used an older library."""
         self._spread: list[tree.Scan] = []
-        """The scans whose partitions are not in `_older` yet. Only a nondeterministic comparison pays for these."""
+        """Scans whose partitions are not in `_older` yet. They are loaded only for a nondeterministic comparison."""
         self._nodes = list(nodes)
         self._domains: Domains | None = None
         merged: set[int] = set()
@@ -110,14 +111,14 @@ class Derivation:
             if type(node) is tree.Merge:
                 merged.add(node.merged.name)
             elif type(node) is tree.CteScan and node.name in merged:
-                continue  # the changes of a MERGE read its rows under the ids that they had before
+                continue  # the actions of a MERGE read its rows under their original ids
             elif type(node) is tree.VirtualScan:
                 self._known.update((column, _OF_CATALOG) for column, _ in node.columns)
             elif type(node) not in _EXPRESSIONS:
                 self._note_columns(node)
 
     def _note_older(self, scan: tree.Scan, table: Table) -> None:
-        """Note the older orders of a scan's table, or of one of its partitions."""
+        """Record the orders from older library versions in a scan's table, or in one of its partitions."""
         for attnum, order in older_orders(table):
             attnums = attnums_by_name(scan.table, table) if scan.spread else {attnum: attnum}
             columns = [one for one, own in scan.columns if attnums.get(own) == attnum]
@@ -134,7 +135,7 @@ class Derivation:
 
     def _note_columns(self, relation: Any) -> None:
         for column, (first, *others) in made_columns(relation):
-            if getattr(first, "column", first) != column:  # else the relation only passes it on
+            if getattr(first, "column", first) != column:  # else the relation only passes it through
                 self._sources[column] = first, *others
                 if isinstance(relation, tree.Aggregate | tree.Window):
                     self._inline.add(column)
@@ -142,12 +143,12 @@ class Derivation:
     # ---- orders ----------------------------------------------------------------------------------
 
     def order(self, values: Iterable[Expression]) -> Order:
-        """The order in which values are compared; "" if their type's own will do. Raises: 42P21, 42P22."""
+        """The order in which to compare these values; "" for their type's native order. Raises: 42P21, 42P22."""
         texts = [value for value in values if key_type(value.type)]
         return self._order(_merged(map(self._of, texts)), texts) if texts else ""
 
     def equality(self, values: Iterable[Expression]) -> Order:
-        """The order whose keys tell which values are equal; "" if their bytes do. Raises: 42P21, 42P22."""
+        """The order whose sort keys define equality for these values; "" if bytewise. Raises: 42P21, 42P22."""
         texts = [value for value in values if key_type(value.type)]
         return self._equality(_merged(map(self._of, texts)), texts)
 
@@ -173,11 +174,11 @@ class Derivation:
         return former_order_of(name) if self.default is None else order_of(name, self.default)
 
     def _is_in_doubt(self, found: _Collation) -> bool:
-        """Whether collations conflict. Those that all have the order of bytes do not, though PostgreSQL says so."""
+        """Whether collations conflict. Unlike in PostgreSQL, they do not if they all sort bytewise."""
         return len(found.names) > 1 and any(map(self._order_of, found.names))
 
     def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
-        """The order by the library of an older index, if the texts come from its column."""
+        """The order as recorded by an index built with an older library, if the strings come from its column."""
         if self._spread and order and not is_deterministic(order):
             self._note_partitions()
         if not self._older:
@@ -197,7 +198,9 @@ class Derivation:
     # ---- names -----------------------------------------------------------------------------------
 
     def of_arguments(self, arguments: Iterable[Expression]) -> str:
-        """The collation that a function gets from its arguments; "" if it is in doubt, or as good as the default."""
+        """The collation that a function derives from its arguments; "" if indeterminate or equivalent to the
+        default.
+        """
         found = _merged(map(self._of, arguments))
         if found.strength is _Strength.CLAUSE:
             return next(iter(found.passed_on().names), "")
@@ -211,25 +214,25 @@ class Derivation:
         return has_more_letters or self._order_of(name) != self._order_of("")
 
     def is_ascii(self, arguments: Iterable[Expression]) -> bool:
-        """Whether only ASCII has letters under the collation that a function gets from its arguments."""
+        """Whether the collation derived from these arguments treats only ASCII characters as letters."""
         name = self.of_arguments(arguments)
         return self.knows_ctypes and has_ascii_letters(name) if name else self.letters.ascii_collation
 
     def of_output(self, column: tree.OutputColumn) -> str | None:
-        """The collation of a result's column, where that is not its type's; None if its sources have several."""
+        """A result column's collation: "" if it is that of its type, None if its sources conflict."""
         found = self._of_column(column.column) if collatable(column.type) else _DEFAULT
         if found.strength is _Strength.CATALOG and (innermost(column.type) == oids.NAME or not self.default):
             return ""
         return next(iter(found.names), "") if len(found.names) < 2 else None
 
     def of_fields(self, row: Expression) -> tuple[str, ...]:
-        """The collation of each field of a row; none if all have that of their type."""
+        """The collation of each field of a row. Empty if all fields have their type's collation."""
         fields = self._of(row).fields
         names = tuple(one.names[0] if one.strength is _Strength.COLUMN and not one.names[1:] else "" for one in fields)
         return names if any(names) else ()
 
     def name_of(self, text: Expression) -> str | None:
-        """A text's collation as SQL; None if it has none. Raises: 42804 where its type has none."""
+        """The SQL name of a string's collation, or None. Raises: 42804 if its type is not collatable."""
         if text.type == oids.UNKNOWN and not _is_clause(text):
             return None
         if not _may_be_text(text):
@@ -246,7 +249,7 @@ class Derivation:
     # ---- conflicts -------------------------------------------------------------------------------
 
     def check_conflicts(self, node: Any) -> None:
-        """Raises: 42P21 where two COLLATE clauses meet, or rows are sorted or united by texts of two collations."""
+        """Raises: 42P21 if COLLATE clauses conflict, or if a sort or set operation has an indeterminate collation."""
         if isinstance(node, _MERGING):
             found = _merged(self._of(argument) for argument in _arguments(node) if _may_be_text(argument))
             if found.strength is _Strength.CLAUSE and len(found.names) > 1:
@@ -286,7 +289,7 @@ class Derivation:
             return self._of_column(value)
         if value.type in RECORD_OIDS:
             return self._of_row_type(value.type & ~1)
-        if value.type == oids.INTERNAL:  # of any kind: what a user's aggregate has collected, or a function's field
+        if value.type == oids.INTERNAL:  # any kind of value: a user aggregate's input, or a function's field
             return self._given(value)
         if value.type in _ROWS:
             return _Collation(fields=self._given(value).fields)
@@ -315,7 +318,7 @@ class Derivation:
                 if isinstance(row, tree.Call) and row.proc >= FIRST_USER_OID and expression.type != oids.INTERNAL:
                     if name := self._of_domain(expression):
                         return _implicit(name)
-                    row = replace(row, args=())  # only in FROM do its OUT parameters get the arguments' collation
+                    row = replace(row, args=())  # OUT parameters get the arguments' collation only in FROM
                 fields_of_row = self._of(row).fields
                 return fields_of_row[offset] if offset < len(fields_of_row) else _DEFAULT
             case tree.Subquery(query=query):
@@ -325,7 +328,7 @@ class Derivation:
         return _merged(map(self._of, _arguments(expression)))
 
     def _of_domain(self, value: Expression) -> str:
-        catalog: CatalogSnapshot | None = self._shared.catalog  # stored text is also read without one
+        catalog: CatalogSnapshot | None = self._shared.catalog  # stored text can be bound without a catalog
         if catalog is None or not collatable(value.type):
             return ""
         if self._domains is None:
@@ -334,7 +337,7 @@ class Derivation:
         return self._domains.collation_of(value)
 
     def _of_routine(self, call: tree.Call) -> _Collation:
-        """The result of a user's function. Only polymorphic OUT parameters have the collation of the arguments."""
+        """The collation of a user-defined function's result. OUT parameters get the arguments' only if polymorphic."""
         shared, given = self._shared, _merged(map(self._of, call.args))
         routine = shared.routine(call.proc)
         if routine is None:
@@ -351,14 +354,14 @@ class Derivation:
 
     def _of_row_type(self, oid: int) -> _Collation:
         if oid not in self._row_types:
-            catalog: CatalogSnapshot | None = self._shared.catalog  # stored text is also read without one
+            catalog: CatalogSnapshot | None = self._shared.catalog  # stored text can be bound without a catalog
             row = None if catalog is None else catalog.row_type(oid)
             columns = () if row is None else fields_of(row)
             self._row_types[oid] = _Collation(fields=tuple(self._declared(c.type_oid, c.collation) for c in columns))
         return self._row_types[oid]
 
     def _declared(self, type_oid: int, name: str, domain: int = 0) -> _Collation:
-        """The collation of a field that is declared so."""
+        """The collation of a field declared with this type, collation name and domain."""
         if type_oid in RECORD_OIDS:
             return self._of_row_type(type_oid & ~1)
         name = name or self._shared.domain_collation(domain)
@@ -367,32 +370,32 @@ class Derivation:
     def _of_column(self, column: ColumnId) -> _Collation:
         known = self._known.get(column)
         if known is None:
-            self._known[column] = _DEFAULT  # meanwhile: a recursive query refers to itself
+            self._known[column] = _DEFAULT  # placeholder, since a recursive query refers to itself
             found = self._of_sources(column)
             known = self._known[column] = found if column in self._inline else found.passed_on()
         return known
 
     def _of_sources(self, column: ColumnId) -> _Collation:
-        """What a column's values bring. A COLLATE in one side of a set operation overrules the other side."""
+        """The merged collation of a column's sources. COLLATE in one branch of a set operation overrides the other."""
         sources = self._sources.get(column, ())
         if len(sources) > 1:
             sources = tuple(self._as_written(one) if isinstance(one, int) else one for one in sources)
         return _merged(map(self._of, sources))
 
     def _as_written(self, value: Expression | ColumnId) -> Expression | ColumnId:
-        """The expression in the select list that makes a column; anything else itself."""
+        """The select list expression that defines a column. Any other value is returned unchanged."""
         column = value.column if isinstance(value, tree.ColumnRef) else value
         sources = self._sources.get(column, ()) if isinstance(column, int) else ()
         return sources[0] if len(sources) == 1 else value
 
 
 def _may_be_text(value: Expression) -> bool:
-    """A literal stays without a type where a function takes any, and may have a COLLATE all the same."""
+    """Whether a value can have a collation. An untyped literal, as passed to an "any" parameter, can have one too."""
     return value.type == oids.UNKNOWN or collatable(value.type)
 
 
 def _is_clause(value: Expression) -> bool:
-    """Whether a value is written with COLLATE. That clause stays above the casts around it."""
+    """Whether a value has an explicit COLLATE, looking through the casts around it."""
     while isinstance(value, tree.Relabel | tree.LengthCoercion | tree.DomainCast | tree.ArrayCast):
         value = value.arg
     return isinstance(value, tree.Collated) and value.explicit
@@ -404,13 +407,13 @@ def _of_fields(orders: Iterable[Order]) -> Order:
 
 
 def _arguments(value: Any) -> Iterator[Expression]:
-    """The expressions right below one."""
+    """The direct subexpressions of an expression."""
     if isinstance(value, tree.AggregateCall | tree.WindowCall):
         yield from value.args
         return
     kind: Any = type(value)
     for name in branches(kind) or ():
-        if name != "subject":  # the conditions of its CASE have it too
+        if name != "subject":  # the CASE conditions already contain it
             yield from _within(getattr(value, name))
 
 

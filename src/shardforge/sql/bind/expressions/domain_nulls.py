@@ -1,7 +1,9 @@
-"""The NULL of a value that has a domain already passes that domain's rules. PURE.
+"""Exempts a NULL from a domain's constraints if the value already has that domain. PURE.
 
-An outer join or an empty subquery gives NULL in any domain. PostgreSQL checks a value only when it becomes one of the
-domain, so such a NULL can be cast, passed and stored. Other values are checked again here, which costs only time.
+An outer join or an empty subquery can produce NULL in any domain. PostgreSQL checks a value only when it is converted
+to the domain, so such a NULL can be cast, passed and stored. ShardForge rechecks non-null values, which only costs
+time.
+
 Source: PostgreSQL 15, the notes of CREATE DOMAIN.
 """
 
@@ -13,13 +15,13 @@ from typing import Any, Final
 from shardforge.sql.bind import tree
 
 type NullPaths = frozenset[tuple[int, ...]]
-"""The parts of a value whose NULLs pass. Each is a path of field offsets, and includes all that lies below it."""
+"""The parts of a value where NULL is exempt. Each is a path of field offsets, and includes all nested fields."""
 NOWHERE: Final[NullPaths] = frozenset()
 EVERYWHERE: Final[NullPaths] = frozenset({()})
 
 
 def passing_nulls(checked: Any, paths: NullPaths, value: Any = None) -> Any:
-    """The checks that `in_domains` has put around `value`, without those of some NULLs."""
+    """Relax the checks that `in_domains` wrapped around `value`, so that NULLs at `paths` pass."""
     if not paths or checked is value:
         return checked
     if isinstance(checked, tree.DomainCast):

@@ -1,7 +1,7 @@
-"""Domains in expressions: a value of the type below, checked against the domain's rules.
+"""Binds conversions to domains. A domain value is a value of the base type, checked against the constraints.
 
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_to_domain), utils/cache/typcache.c
-(load_domaintype_info): the rules of the domain below come first.
+(load_domaintype_info). As there, a base domain's constraints are checked first.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from shardforge.sql.types.registry import type_by_oid
 
 
 def over_value(condition: Expression, collation: str = "") -> Expression:
-    """A condition over `value_table` as one over the value alone."""
+    """Convert a condition over `value_table` into one over a placeholder for the value."""
 
     def change(part: Any) -> Expression | None:
         if not isinstance(part, ColumnRef):
@@ -47,23 +47,23 @@ def over_value(condition: Expression, collation: str = "") -> Expression:
 
 
 def has_domains(catalog: CatalogSnapshot | None, oid: int) -> bool:
-    """Whether a composite type, or the array over one, has a field of a domain at any depth."""
+    """Whether a composite type, or an array of one, has a domain field at any depth."""
     yield_point()
     row = catalog.row_type(oid & ~1) if catalog is not None and oid in RECORD_OIDS else None
     return row is not None and any(field.domain or has_domains(catalog, field.type_oid) for field in fields_of(row))
 
 
 def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
-    """`value` under the rules of a domain (0: none), and of the domains of its fields."""
+    """Wrap `value` in the checks of a domain (0 for none), and of the domains of its fields."""
     if has_domains(shared.catalog, value.type):
         return storable(shared, value, domain)
     return _domain_cast(shared, value, domain) if domain else value
 
 
 def converted_to_domain(scope: Scope, value: Expression, domain: int) -> Expression:
-    """`in_domains` for a cast or an argument, whose NULL passes if it has the domain already."""
+    """Like `in_domains`, for a cast or argument. NULL passes if the value already has the domain."""
     checked = in_domains(scope.shared, value, domain)
-    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     if checked is value or catalog is None or scope.shared.env.keep_conversions:
         return checked
     paths = Domains(scope, checked=True).null_paths(value, value.type, domain)
@@ -72,8 +72,8 @@ def converted_to_domain(scope: Scope, value: Expression, domain: int) -> Express
 
 
 def in_parameter_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expression]:
-    """Arguments as values of the domains that the routine declares. Stored text has none: it is bound again."""
-    catalog: Any = scope.shared.catalog  # stored text is also read without one
+    """Convert arguments to the routine's declared domains. Skipped for text that is stored and rebound later."""
+    catalog: Any = scope.shared.catalog  # stored text can be bound without a catalog
     if oid < FIRST_USER_OID or catalog is None or scope.shared.env.keep_conversions:
         return values
     known = catalog.routines.get(oid)
@@ -112,19 +112,19 @@ def _field_checks(shared: Shared, value: Expression) -> Expression:
 
 
 def _rule(shared: Shared, text: str, table: Table, collation: str) -> Expression:
-    """A check of a domain. Its VALUE has the collation of the type below, and not the domain's own."""
+    """Bind a domain's CHECK. Its VALUE has the base type's collation, not the domain's own."""
     condition = over_value(bind_stored_condition(shared, text, table, {VALUE: ColumnId(VALUE)}, "check"), collation)
     shared.by_language = shared.by_language or bool(collation)
     return condition
 
 
 def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
-    """`value`, which is of the type below already, as a value of a domain, or of the array over one."""
+    """Cast `value`, which already has the base type, to a domain or to an array of one."""
     if oid % 2:
         element = type_by_oid(value.type).element
         inner = _domain_cast(shared, Placeholder(element, value.typmod), oid - 1)
         return ArrayCast(value, inner, value.type, value.typmod)
-    catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
     domain = None if catalog is None else catalog.domain_by_id(oid)
     if catalog is None or domain is None:
         return DomainCast(value, oid, "", "", "", False, (), value.type, value.typmod)

@@ -1,7 +1,7 @@
-"""The members of a long IN (`parse.literal_rows`) as one constant array: values from here on, and no expressions.
+"""Converts a long IN list (`parse.literal_rows`) into one constant array, without an expression per member.
 
-Whatever is not plain (a literal that its type refuses, a type without arrays) gives None: the literals are then bound
-one by one.
+Unusual cases return None, such as a literal that is invalid for its type, or a type that has no array type. The
+literals are then bound one by one.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ type Conversion = Callable[[Any], Any]
 
 
 class _NotPlainError(Exception):
-    """A literal has to be bound by itself."""
+    """A literal must be bound individually."""
 
 
 def member_array(scope: Scope, left: int, members: Members) -> Const | None:
-    """The members of an IN with something of type `left` before it, as an array of the common type."""
+    """The members of an IN list as an array of their common type with the left operand's type, `left`."""
     values = members.values
     types = _types(values)
     common = common_type([left, *types.values()])
@@ -45,7 +45,7 @@ def member_array(scope: Scope, left: int, members: Members) -> Const | None:
 
 
 def _types(values: Sequence[Value]) -> dict[type, int]:
-    """The types of literals by those of their values, in the order in which they come."""
+    """Map the Python type of each value to its SQL type, in order of first occurrence."""
     found = dict.fromkeys(map(type, values), oids.UNKNOWN)
     if Number in found:
         found[Number] = oids.NUMERIC
@@ -106,7 +106,7 @@ def _conversion(scope: Scope, source: int, target: int) -> Conversion | None:
 
 
 def _read(target: int, read: Conversion, text: str | None) -> Any:
-    """The value that a string stands for; NULL is of no type, too."""
+    """Parse a string literal. NULL is also untyped, so it is handled here."""
     if text is None:
         return None
     if depends_on_now(target, text):

@@ -1,4 +1,4 @@
-"""Constants, parameters, casts and the values that SQL spells without parentheses (CURRENT_DATE, USER ...)."""
+"""Binds constants, parameters, casts, COLLATE and SQL value functions such as CURRENT_DATE and USER."""
 
 from __future__ import annotations
 
@@ -108,19 +108,19 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
         return stored
     made = cast_explicitly(scope, expression, target, typmod, location)
     if typmod < 0 and made.typmod >= 0 and not isinstance(made, Const):
-        made = Relabel(made, made.type)  # as `price::numeric`: its values may have other scales
+        made = Relabel(made, made.type)  # drop the typmod, as in `price::numeric`
     if made is expression and not domain:
         scope.shared.base_casts[id(made)] = made
     return converted_to_domain(scope, made, domain)
 
 
 def _is_stored_array(scope: Scope, node: Node) -> bool:
-    """Whether an array's elements have their types already, because all casts are written out, and keep them."""
+    """Whether an array's elements keep their own types, because the stored text has all casts explicit."""
     return bool(scope.shared.env.keep_conversions and scope.shared.definition.has_all_casts and node.get("elements"))
 
 
 def _stored_enum(scope: Scope, name: Node, expression: Expression, target: int) -> Const | None:
-    """A constant of an enum (or an array of them) as only stored text spells it: its number, cast to the type's oid."""
+    """Bind an enum constant (or array) in its stored form: its sort number, cast to the type named by oid."""
     if target not in ENUM_OIDS or not isinstance(expression, Const):
         return None
     inner = element_of(expression.type) or expression.type
@@ -128,7 +128,7 @@ def _stored_enum(scope: Scope, name: Node, expression: Expression, target: int) 
         return None
     catalog: CatalogSnapshot | None = scope.shared.catalog
     enum = None if catalog is None else catalog.enum_by_id(target)
-    if enum is not None:  # users may write it too, so it has to be a value of the type
+    if enum is not None:  # users can write this form too, so validate the value
         value = expression.value
         given = {value} if isinstance(value, float) else set(value.elements if value else ())
         if not given <= {None, *(label.order for label in enum.labels)}:
@@ -170,7 +170,7 @@ def _bind_value_function(scope: Scope, node: Node) -> Expression:
     base = name.removesuffix("_N")
     made = _VALUES[base](scope)
     if base != name:
-        return coerce_typmod(made, min(node.get("typmod", 0), 6), EXPLICIT, scope)  # the parser leaves a 0 out
+        return coerce_typmod(made, min(node.get("typmod", 0), 6), EXPLICIT, scope)  # the parser omits a 0
     return made
 
 
@@ -186,14 +186,14 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
             location,
         )
     collation = collation_of(scope.shared, node, location)
-    scope.shared.by_language = True  # byte order too: it overrules the collation of what may follow
+    scope.shared.by_language = True  # even for bytewise order, since it overrides other collations
     return Collated(expression, collation, expression.type, expression.typmod)
 
 
 def collation_of(shared: Shared, node: Node, location: int | None) -> str:
     """The stored reference to the collation that a COLLATE clause names. Raises: 42704."""
     names = strings(node["collname"])
-    is_by_oid = own_oid(names[-1]) and not shared.definition.is_expression  # a restore renumbers the text of a query
+    is_by_oid = own_oid(names[-1]) and not shared.definition.is_expression  # a restore renumbers the oids in query text
     known = None if is_by_oid else shared.definition.recall(Sort.COLLATION, names)
     if known is not None:
         return renumbered(known.value, known.oid) if known.oid else known.value

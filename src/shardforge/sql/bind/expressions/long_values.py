@@ -1,7 +1,8 @@
-"""A long VALUES (`parse.long_values`) bound by its forms: one expression for all cells of a form.
+"""Binds a long VALUES list (`parse.long_values`) with one expression per form instead of one per cell.
 
-The cells become one constant, or one parameter where other lists share the plan. Whatever is wrong or unusual gives
-None. The rows are then parsed and bound one by one, which reports an error as PostgreSQL does, with its place.
+A form is a group of cells in one column that have the same kind of literal and the same cast. The cell values become a
+single constant, or a single parameter if other lists share the plan. Anything invalid or unusual returns None. The rows
+are then parsed and bound one by one, which reports errors and their positions as PostgreSQL does.
 """
 
 from __future__ import annotations
@@ -55,24 +56,24 @@ _TYPES: Final = {Kind.INT4: oids.INT4, Kind.INT8: oids.INT8, Kind.NUMERIC: oids.
 _INTERNAL: Final = 2281
 _PARAMETERS_MAX: Final = 65535
 _REPEATS: Final = 64
-"""The last so many texts of a form are read only once: rows often share a date or a state."""
+"""Size of each form's cache of parsed literals. Rows often repeat a value, such as a date or a status."""
 
 
 class _NotPlainError(Exception):
-    """A cell has to be bound by itself."""
+    """A cell must be bound individually."""
 
 
 @dataclass(frozen=True, slots=True)
 class CellReader:
-    """Reads the strings and numbers of a list, and of any other list with the same forms."""
+    """Parses the strings and numbers of a VALUES list, and of any other list with the same forms."""
 
     location: int
-    """Of the list that was bound."""
+    """The location of the list that was bound."""
     inputs: tuple[tuple[int, int] | None, ...]
-    """The type and modifier that the texts of each form are read as; None where its values stay as they are."""
+    """The type and typmod to parse each form's literals as; None if its values need no parsing."""
 
     def read(self, cells: Cells, settings: TypeSettings) -> Cells | None:
-        """The cells with their values; None if a text is no constant of its type."""
+        """Parse the cells. Returns None if a literal is not a valid constant of its type."""
         readers = [None if given is None else _reader(*given, settings) for given in each(self.inputs)]
         made = Cells()
         try:
@@ -98,7 +99,7 @@ def _reader(type_oid: int, typmod: int, settings: TypeSettings) -> Callable[[str
 
 
 def ordinary(scope: Scope, lists: list[Node]) -> list[Node]:
-    """The lists of VALUES as the parser makes them. A plan that is made of these is for no other rows."""
+    """The VALUES lists as ordinary parse nodes. A plan built from these cannot be reused for other rows."""
     if NAME not in lists[0]:
         return lists
     if scope.shared.env.cell_readers is not None:
@@ -107,22 +108,23 @@ def ordinary(scope: Scope, lists: list[Node]) -> list[Node]:
 
 
 def query_values(scope: Scope, values: LongValues) -> tuple[Relation, list[tuple[int, int]]] | None:
-    """VALUES in a query: (the rows, type and modifier of each column)."""
+    """Bind VALUES in a query. Returns (the rows, each column's type and typmod)."""
     return _attempt(scope, values, _Binding.for_query)
 
 
 def inserted_values(
     scope: Scope, values: LongValues, table: Table, columns: Sequence[Column], omits: Callable[[Column, bool], bool]
 ) -> tuple[Relation, list[Column]] | None:
-    """VALUES for these columns of a table: (the rows, the columns that they give).
+    """Bind VALUES for these columns of a table. Returns (the rows, the columns that they supply).
 
-    `omits`: whether a column has its default whatever is given; the second argument: nothing but DEFAULT is.
+    `omits(column, only_defaults)` returns whether a column gets its default regardless of the given values.
+    `only_defaults` is true if all of its cells are DEFAULT.
     """
     return _attempt(scope, values, partial(_Binding.for_insert, table=table, columns=columns, omits=omits))
 
 
 def _attempt[T](scope: Scope, values: LongValues, bind: Callable[[_Binding], T]) -> T | None:
-    """Bind the list, or leave what is known of the parameters as it was."""
+    """Bind the list. On failure, restore the inferred parameter types and return None."""
     shared, env, clause = scope.shared, scope.shared.env, scope.clause
     types, domains, untyped = list(env.parameter_types), dict(env.parameter_domains), dict(shared.untyped)
     try:
@@ -136,13 +138,13 @@ def _attempt[T](scope: Scope, values: LongValues, bind: Callable[[_Binding], T])
 
 @dataclass(slots=True)
 class _Step:
-    """The cells of one form; of parameters, those of one declared type."""
+    """The binding of one form's cells. Parameter cells have a separate step for each declared type."""
 
     form: Form
     expression: Expression | None = None
-    """Over a Placeholder for the cell's value. None: DEFAULT."""
+    """An expression over a Placeholder for the cell's value, or None for DEFAULT."""
     inferred: tuple[int, int, int] | None = None
-    """The type, modifier and domain that a string or an untyped parameter has got."""
+    """The type, typmod and domain inferred for a string or an untyped parameter."""
 
 
 class _Binding:
@@ -154,7 +156,7 @@ class _Binding:
         self._steps: list[_Step] = []
         self._cells = values.cells
         self._untyped: list[tuple[int, _Step]] = []
-        """The parameters whose types this list tells."""
+        """The parameters whose types are inferred from this list."""
         for form, example in zip(each(values.forms), values.examples, strict=True):
             self._steps.append(self._step(form, example, _TYPES.get(form.kind, oids.UNKNOWN)))
         self._used = self._steps
@@ -182,7 +184,7 @@ class _Binding:
         return step
 
     def _divide_parameters(self) -> None:
-        """Give parameters a step for each type that is declared for them. A form's own step is for the untyped."""
+        """Create a step for each declared parameter type. A form's original step handles its untyped parameters."""
         values, types = self._values, self._scope.shared.env.parameter_types
         is_parameter = [form.kind is Kind.PARAMETER for form in values.forms]
         numbers = {(number, 0): number for number in range(len(self._steps))}
@@ -220,11 +222,11 @@ class _Binding:
         return Placeholder(target)
 
     def for_query(self) -> tuple[Relation, list[tuple[int, int]]]:
-        """Bring each column to its common type."""
+        """Coerce each column to its common type."""
         scope, types = self._scope, []
         for steps in self._columns:
             given = [step.expression for step in each(steps) if step.expression is not None]
-            if len(given) < len(steps) or walk.is_volatile(given):  # rows that nobody takes must have no effect
+            if len(given) < len(steps) or walk.is_volatile(given):  # rows that are never fetched must have no effect
                 raise _NotPlainError
             target = choose_common_type(scope, given, "VALUES", ())
             types.append((target, common_typmod(given, target)))
@@ -235,7 +237,7 @@ class _Binding:
     def for_insert(
         self, table: Table, columns: Sequence[Column], omits: Callable[[Column, bool], bool]
     ) -> tuple[Relation, list[Column]]:
-        """Assign each column to the table's."""
+        """Coerce each column to the type of its target column."""
         scope, given = self._scope, {}
         for place, (column, steps) in enumerate(zip(columns, self._columns, strict=True)):
             only_defaults = all(step.expression is None for step in steps)
@@ -288,7 +290,7 @@ class _Binding:
 
 
 def _input(step: _Step) -> tuple[int, int] | None:
-    """The type and modifier that the texts of a step's form are read as; None where its values stay as they are."""
+    """The type and typmod to parse a step's literals as; None if its values need no parsing."""
     if step.form.kind is Kind.NUMERIC:
         return oids.NUMERIC, -1
     if step.form.kind is not Kind.STRING or step.inferred is None or step.inferred[0] in (oids.TEXT, oids.VARCHAR):

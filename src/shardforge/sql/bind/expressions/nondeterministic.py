@@ -1,7 +1,7 @@
-"""Rewrites for nondeterministic collations, under which texts with different characters can be equal. PURE.
+"""Rewrites expressions for nondeterministic collations, under which different strings can be equal. PURE.
 
-Wherever equality decides, sort keys take the place of the texts, also in arrays and rows. Searches inside a text are
-refused, as by PostgreSQL 15, except for LIKE. A node that needs no equality asks for no collation.
+Wherever equality matters, strings are replaced by their sort keys, including inside arrays and rows. Substring and
+pattern searches are rejected as in PostgreSQL 15, except for LIKE. Nodes that need no equality need no collation.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ _OF_KEYS: Final = {
     **{form.format(sign): f"bytea{sign}" for form in _OF_TEXTS for sign in ("eq", "ne")},
     **dict.fromkeys(_OF_PARTS, ""),
 }
-"""The functions that depend on equality, each with the one that does the same for keys; "": it takes keys too."""
+"""Maps each function that depends on equality to its equivalent on sort keys; "" if it accepts keys itself."""
 _LIKE, _NOT_LIKE = ("textlike", "namelike"), ("textnlike", "namenlike")
 _SPLITS: Final = ("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null")
 _REFUSED: Final = {
     **dict.fromkeys(("texticlike", "texticnlike", "nameiclike", "nameicnlike"), "ILIKE"),
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with", *_SPLITS), "substring searches"),
 }
-"""The operations that PostgreSQL refuses too, by the prosrc of their functions."""
+"""The operations that PostgreSQL also rejects, by the prosrc of their functions."""
 _REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
 
 type Equality = Callable[[Iterable[Expression]], Order]
-"""The order whose keys tell which of some values are equal; "" if their bytes do."""
+"""Returns the order whose sort keys define equality for the given values; "" if equality is bytewise."""
 type Change = Callable[[Any], Any]
 
 
 @cache
 def source_of(proc: int) -> str:
-    """The prosrc of a built-in function; "" for a user's."""
+    """The prosrc of a built-in function; "" for a user-defined one."""
     row = pgdata.proc_by_oid(proc)
     return "" if row is None else row.prosrc
 
@@ -82,7 +82,7 @@ def change_of(node: Any, equality: Equality, new_column: Callable[[], ColumnId])
 
 
 def _orders(values: Iterable[Expression], equality: Equality) -> tuple[Order, ...]:
-    """The order of each value by itself; none if the bytes of all will do."""
+    """The order for each value separately. Empty if bytewise equality suffices for all."""
     found = tuple(equality((value,)) for value in values)
     return found if any(found) else ()
 
@@ -132,12 +132,12 @@ def _like(call: tree.Call, order: Order, *, negated: bool) -> Expression:
 
 
 def _characters(call: tree.Call, equality: Equality) -> Change | None:
-    """A text that is cut between its characters is not searched. They are only compared with the text for NULL."""
+    """Rewrite a split into single characters. It needs no search, only a comparison with the null string."""
     order = equality(call.args) if call.args[2:] else ""
     if not order:
         return None
     if call.retset:
-        raise unsupported(f"{call.name} with a text for NULL under a nondeterministic collation")
+        raise unsupported(f"{call.name} with a null string under a nondeterministic collation")
     null = tree.Const(None, oids.TEXT)
     return lambda made: _collated(
         "array_replace", (replace(made, args=(*made.args[:2], null)), made.args[2], null), order, made.type
@@ -156,7 +156,7 @@ def _list(op: tree.ScalarArrayOp, equality: Equality) -> Change | None:
 
 
 def _list_by_keys(op: tree.ScalarArrayOp, order: Order) -> tree.ScalarArrayOp:
-    """The keys of a list of texts are made one by one, so that constants stay constants of their own."""
+    """Compute the sort keys of a list element by element, so that each constant remains a separate constant."""
     left, array = keyed(op.left, order), op.array
     if left.type == oids.BYTEA and isinstance(array, tree.ArrayExpr) and not array.nested:
         array = replace(array, elements=tuple(keyed(one, order) for one in array.elements), type=BYTEA_ARRAY)
@@ -170,7 +170,7 @@ def _test_by_keys(test: tree.DistinctTest, order: Order) -> tree.DistinctTest:
 
 
 def _grouped(aggregate: tree.Aggregate, orders: Sequence[Order], new_column: Callable[[], ColumnId]) -> tree.Relation:
-    """Group by keys. Each of a group's values would do, and the first is shown."""
+    """Group by sort keys. Any value in a group could represent it, and the first one is returned."""
     keys, firsts = [], []
     shown: list[tuple[ColumnId, Expression]] = []
     for (column, value), order in zip(aggregate.keys, orders, strict=True):
@@ -188,7 +188,7 @@ def _grouped(aggregate: tree.Aggregate, orders: Sequence[Order], new_column: Cal
     grouped = replace(aggregate, keys=tuple(keys), calls=(*aggregate.calls, *firsts))
     if aggregate.sets is None:
         return grouped
-    # A grouping set without the key shows NULL in its place.
+    # A grouping set that omits the key returns NULL for it.
     shown += [(column, tree.ColumnRef(column, call.type, call.typmod)) for column, call in aggregate.calls]
     shown += [(column, tree.ColumnRef(column, oids.INT4)) for column, _ in aggregate.grouping]
     return tree.Project(grouped, tuple(shown))
@@ -201,7 +201,7 @@ def _distinct(distinct: tree.Distinct, equality: Equality) -> Change | None:
 
 
 def _columns(relation: Any) -> Iterator[Expression]:
-    """The columns of a relation of which DISTINCT takes different rows."""
+    """The columns of the input of a DISTINCT."""
     match relation:
         case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs):
             yield from (tree.ColumnRef(column, text.type, text.typmod) for column, text in outputs)
@@ -210,4 +210,4 @@ def _columns(relation: Any) -> Iterator[Expression]:
         case tree.Filter(input=below) | tree.Sort(input=below) | tree.Limit(input=below) | tree.Distinct(input=below):
             yield from _columns(below)
         case _:
-            raise unsupported("DISTINCT of such rows beside texts in the order of a language")
+            raise unsupported("DISTINCT on this kind of input in a statement that uses a language collation")

@@ -1,4 +1,4 @@
-"""Operators and the constructs made of them: comparison of rows, IN, BETWEEN, ANY/ALL over arrays, AND/OR/NOT, IS ...
+"""Binds operators and related constructs: row comparison, IN, BETWEEN, ANY/ALL on arrays, AND/OR/NOT and IS.
 
 Source: PostgreSQL 15, src/backend/parser/parse_oper.c (make_op, make_scalar_array_op), parse_expr.c.
 """
@@ -83,10 +83,10 @@ def _resolve(
         return resolve_among(name, own, left, right, STORED)
     among, own = sources(shared, names), own_operators(scope, names)
     built_in = resolve_operator(name, left, right, among)
-    # The former spelling calls the function of a user's operator, unless SQL only implies that operator.
+    # The old storage format writes a user-defined operator as a function call, unless SQL only implies the operator.
     if not own or (shared.definition.is_spelled and not is_implied and built_in is not MISSING):
         return built_in
-    if shared.is_stored:  # it was resolved without regard to the order of the schemas, and keeps that meaning
+    if shared.is_stored:  # it was resolved ignoring schema order, and keeps that meaning
         in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
         return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
     visible: dict[tuple[int, ...], OperatorCandidate] = {}
@@ -157,7 +157,7 @@ def make_operator(
 
 
 def _transaction(operand: Expression) -> Expression:
-    """A transaction's number beside an xid: here it is a bigint also where PostgreSQL has few of them yet."""
+    """Convert a bigint constant that is compared with an xid. ShardForge's transaction ids are always bigints."""
     if isinstance(operand, Const) and operand.type == oids.INT8:
         return Const(xid_of(operand.value), oids.XID)
     return operand
@@ -350,7 +350,7 @@ def _any_or_all(use_or: bool) -> Callable[[Scope, Node], Expression]:
 
 def _has_own_column(scope: Scope, expression: Expression) -> bool:
     outer = scope.outer if scope.depth else ()  # a rule's `old` and `new` count as the statement's own
-    has_rows = scope.shared.definition.is_expression  # those of a trigger's WHEN are parameters when it runs
+    has_rows = scope.shared.definition.is_expression  # in a trigger's WHEN, the rows are parameters at run time
     if type(expression) is Param and not has_rows:
         return False
     return any(
@@ -530,7 +530,7 @@ def _bind_logic(scope: Scope, node: Node) -> Expression:
     word = {"AND_EXPR": "and", "OR_EXPR": "or", "NOT_EXPR": "not"}[node.get("boolop", "AND_EXPR")]
     args = tuple(coerce_boolean(scope, bind(scope, arg), word.upper(), location_of(arg)) for arg in node["args"])
     if word == "not" and isinstance(args[0], DistinctTest):
-        return replace(args[0], negated=not args[0].negated)  # both ways to write it are one tree
+        return replace(args[0], negated=not args[0].negated)  # normalize both spellings to one tree
     return BoolOp(word, args)
 
 

@@ -1,7 +1,9 @@
-"""Refuses a call for which PostgreSQL would choose another function or operator.
+"""Rejects a call for which PostgreSQL would choose a different function or operator.
 
-Calls are resolved, and stored definitions recall them, by the types below domains and by built-in casts. PostgreSQL
-also heeds domains and the user's implicit casts, so its choice is worked out beside ours where one of them is involved.
+ShardForge resolves calls, and stored definitions recall them, using base types and built-in casts. PostgreSQL also
+considers domains and user-defined implicit casts. When either is involved, this module computes PostgreSQL's choice and
+compares it with ours.
+
 Source: PostgreSQL 15, src/backend/parser/parse_func.c (func_get_detail), parse_oper.c (binary_oper_exact).
 """
 
@@ -29,7 +31,7 @@ _HINT: Final = "Cast the arguments to the types of the wanted overload, qualify 
 
 @dataclass(frozen=True, slots=True)
 class _Overload:
-    """A candidate by the oid of its function. `types` has its domains, and `below` their base types."""
+    """A candidate, identified by its function's oid. `types` includes domains, and `below` has the base types."""
 
     proc: int
     types: tuple[int, ...]
@@ -45,7 +47,7 @@ def check_function(
     *,
     expand: bool,
 ) -> None:
-    """Raises: 0A000 if PostgreSQL would call another function than the one that was found."""
+    """Raises: 0A000 if PostgreSQL would call a different function from `found`."""
     catalog = _catalog_of_new_text(scope)
     if catalog is None:
         return
@@ -69,10 +71,10 @@ def checked_operator(
     actual: tuple[int, ...],
     operands: Sequence[Expression],
 ) -> pgdata.OperatorRow:
-    """The operator that was found for the `actual` types, or PostgreSQL's choice if that passes over a domain's.
+    """Return `found`, or PostgreSQL's choice if `found` is a domain's operator that PostgreSQL would skip.
 
-    The last type may be that of its operand's elements. Without `operands`, none has a domain.
-    Raises: 0A000 if PostgreSQL would choose another one for any other reason.
+    The last of the `actual` types can be the element type of its operand. Without `operands`, no operand has a domain.
+    Raises: 0A000 if PostgreSQL would choose a different operator for any other reason.
     """
     catalog = _catalog_of_new_text(scope)
     if catalog is None:
@@ -103,7 +105,7 @@ def checked_operator(
 
 
 def note_compared_domains(scope: Scope, name: Sequence[str], query: Query) -> None:
-    """Make the domains of a subquery's columns known, if they could choose the operator that compares them."""
+    """Record the domains of a subquery's columns, if they could affect the choice of comparison operator."""
     catalog = _catalog_of_new_text(scope)
     if catalog is not None and catalog.routines.operators(name[-1]):
         outputs = with_output_domains(scope, query).outputs
@@ -114,17 +116,20 @@ def _declared_type(scope: Scope, operand: Expression, actual: int) -> int:
     """The domain of an operand, or of its elements if they have the `actual` type; else that type."""
     domain = Domains(scope).of(operand)
     if operand.type != actual:
-        domain = domain - 1 if domain % 2 else 0  # the array over a domain has the next oid
+        domain = domain - 1 if domain % 2 else 0  # a domain's array type has the next oid
     return domain or actual
 
 
 def _catalog_of_new_text(scope: Scope) -> CatalogSnapshot | None:
-    """None for stored text, which keeps the meaning that it had."""
+    """The catalog, or None for stored text, which keeps its original meaning."""
     return None if scope.shared.is_stored else scope.shared.catalog
 
 
 def _implicit_casts(catalog: CatalogSnapshot, name: str, actual: tuple[int, ...]) -> Collection[tuple[int, int]]:
-    """The user's implicit casts of some types. Values that are equal as texts are equal, so those do not count."""
+    """The user-defined implicit casts from these types.
+
+    I/O casts are ignored for = and <>, as they preserve equality.
+    """
     return [
         ends
         for ends, (_, cast) in catalog.routines.casts.items()
@@ -138,7 +143,7 @@ def _chosen(
     actual: tuple[int, ...],
     casts: Collection[tuple[int, int]],
 ) -> _Overload | None:
-    """PostgreSQL's choice among overloads in the order of the search path; None if it would raise an error."""
+    """PostgreSQL's choice among overloads given in search path order; None if it would raise an error."""
     visible: dict[tuple[int, ...], _Overload] = {}
     bases: dict[int, int] = {}
     for one in overloads:

@@ -1,4 +1,4 @@
-"""Polymorphic arguments and results: what anyelement, anyarray and anycompatible stand for in one call. PURE.
+"""Resolves the polymorphic types (anyelement, anyarray, anycompatible, ...) of one call to actual types. PURE.
 
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (check_generic_type_consistency,
 enforce_generic_type_consistency), section 38.2.5.
@@ -37,7 +37,7 @@ def _array(oid: int) -> int:
 
 
 def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
-    """Whether the arguments can agree on what the polymorphic types stand for."""
+    """Whether the actual argument types resolve the polymorphic types consistently."""
     element = array = 0
     non_array = False
     compatible: list[int] = []
@@ -107,7 +107,7 @@ def _common(types: Sequence[int]) -> int | tuple[int, int]:
 
 
 class _Solution:
-    """The actual types that the polymorphic types of one call stand for."""
+    """The actual types that the polymorphic types of one call resolve to."""
 
     def __init__(self, actual: Sequence[int], declared: Sequence[int]) -> None:
         self.element = self.array = self.compatible = 0
@@ -236,7 +236,7 @@ class _Solution:
         self.compatible = common
 
     def stand_for(self, declared: int) -> int:
-        """The actual type behind a declared one."""
+        """The actual type that a declared type resolves to."""
         if declared in _ELEMENTS:
             return self.element
         if declared == oids.ANYARRAY:
@@ -255,7 +255,7 @@ class _Solution:
 
 
 def enforce(actual: Sequence[int], declared: Sequence[int], result: int) -> tuple[tuple[int, ...], int]:
-    """The types that the arguments must have and the call's result type. Raises 42804 when they cannot agree."""
+    """The required argument types and the result type of a call. Raises: 42804 if the arguments are inconsistent."""
     if result not in TYPES and not any(wanted in TYPES for wanted in declared):
         return tuple(declared), result
     solution = _Solution(actual, declared)

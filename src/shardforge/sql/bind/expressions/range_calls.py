@@ -1,6 +1,7 @@
-"""Calls of the functions that are made with a range type, and have its name: `floatrange(1, 2)`.
+"""Resolves the constructor functions of user-defined range types, such as `floatrange(1, 2)`.
 
-They are those of int4range over other types, so that they need no rows of their own.
+They are the constructors of int4range with the types substituted, so they need no pg_proc rows of their own.
+
 Source: PostgreSQL 15, src/backend/commands/typecmds.c (makeRangeConstructors, makeMultirangeConstructors).
 """
 
@@ -21,7 +22,7 @@ from shardforge.sql.types.registry import type_by_oid
 
 @cache
 def _constructors(oid: int) -> tuple[pgdata.ProcRow, ...]:
-    """The functions that make values of a user's range or multirange type."""
+    """The constructors of a user-defined range or multirange type."""
     ranges = range_of(oid)
     like = multirange_of(oids.INT4RANGE) if ranges else oids.INT4RANGE
     below = ranges or subtype_of(oid)
@@ -37,14 +38,14 @@ def _constructors(oid: int) -> tuple[pgdata.ProcRow, ...]:
 
 
 def is_constructor(proc: int, result: int) -> bool:
-    """Whether a call makes a value of a user's range type."""
+    """Whether a call constructs a value of a user-defined range type."""
     return result in RANGE_OIDS and any(row.oid == proc for row in _constructors(result))
 
 
 def range_constructor(
     scope: Scope, name: Sequence[str], actual: tuple[int, ...], *, expand: bool
 ) -> FunctionCandidate | None:
-    """The constructor that a name means, by the search path."""
+    """Resolve a name to a range constructor, following the search path."""
     oid = stored_type_name(name) or user_type(scope.shared, name)
     if oid not in RANGE_OIDS or not subtype_of(range_of(oid) or oid):
         return None

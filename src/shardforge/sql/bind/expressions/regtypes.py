@@ -1,4 +1,4 @@
-"""Literals of the reg* types: names of tables, types, functions and so on, looked up when they are bound.
+"""Resolves literals of the reg* types (names of tables, types, functions and so on) to oids at bind time.
 
 Source: PostgreSQL 15, src/backend/utils/adt/regproc.c.
 """
@@ -35,9 +35,9 @@ _BARE: Final = re.compile(r"[^.\s]*+", re.ASCII)
 
 
 def split_name(text: str) -> list[str]:
-    """The parts of a possibly qualified, possibly quoted name. Raises 42602 for what is not one.
+    """Split a possibly qualified, possibly quoted name into its parts. Raises: 42602 for invalid syntax.
 
-    A part of megabytes names nothing. It is abridged, because each look-up would hash it and each error would copy it.
+    A huge part cannot name anything. It is truncated, because each lookup would hash it and each error would copy it.
     """
     parts: list[str] = Pile()
     i = behind_blanks(text, 0)
@@ -65,9 +65,9 @@ def _dotted(parts: list[str]) -> str:
 
 
 def require_usage(shared: Shared, parts: Sequence[str]) -> None:
-    """Raises: 42501 unless the current user may use the schema that a name begins with.
+    """Raises: 42501 unless the current user has USAGE on the schema of a qualified name.
 
-    The need is noted too, because other roles may run the plan.
+    The requirement is also recorded, because other roles can run the plan.
     """
     schema = shared.use_schema(parts)
     if schema is not None and shared.env.settings is not SESSIONLESS:
@@ -92,7 +92,7 @@ def _relation(shared: Shared, text: str) -> int:
     composite = shared.catalog.user_type(schema, parts[-1], shared.env.search_path)
     if not is_composite(composite):
         raise QueryError(f'relation "{_dotted(parts)}" does not exist', "42P01")
-    return composite  # pg_class has it under the oid of the type
+    return composite  # its pg_class row has the type's oid
 
 
 def _type(shared: Shared, text: str) -> int:
@@ -118,8 +118,8 @@ def _type(shared: Shared, text: str) -> int:
 
 
 def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
-    """The functions that a name may mean: of the first schema in the path that has some."""
-    catalog: Any = shared.catalog  # stored text is also read without one
+    """The functions of this name in the first schema on the search path that has any."""
+    catalog: Any = shared.catalog  # stored text can be bound without a catalog
     path = (
         [real_schema_name(parts[-2], shared.env.search_path)]
         if len(parts) > 1
@@ -142,11 +142,11 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
 
 
 def _newer_functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
-    """The functions of PostgreSQL 16 to 18 that a name may mean, as far as pg_proc lists them.
+    """The functions of this name from PostgreSQL 16 to 18 that pg_proc lists.
 
-    A program asks `to_regproc` whether it has to make its own, so the answer follows the version that is reported.
+    Applications use `to_regproc` to decide whether to define their own, so the result follows the reported version.
     """
-    catalog: Any = shared.catalog  # stored text is also read without one
+    catalog: Any = shared.catalog  # stored text can be bound without a catalog
     rows = pgdata.newer_procs_named(parts[-1]) if parts[-2:-1] in ([], ["pg_catalog"]) else ()
     is_stored = catalog is None or shared.silent
     return [row for row in rows if is_stored or pgdata.exists_in(row.oid, catalog.database.postgresql_version)]
@@ -188,7 +188,7 @@ def _check_schema(shared: Shared, name: str) -> None:
 
 
 def _operators(shared: Shared, text: str) -> Sequence[pgdata.OperatorRow]:
-    """The operators that a name may mean. All are in pg_catalog."""
+    """The operators of this name. Only those in pg_catalog are considered."""
     schema, _, name = abridged(text.strip(BLANKS)).rpartition(".")
     require_usage(shared, (schema, name))
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
@@ -241,14 +241,14 @@ def _role(shared: Shared, text: str) -> int:
 
 
 def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Shared, str], int]:
-    """Looks a configuration or dictionary of text search up. Without a catalog, `own` finds a built-in one."""
+    """Build a lookup function for objects of one kind. Without a catalog, `own` finds a built-in object."""
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.catalog is None:
             return own(abridged(text.strip(BLANKS)))
         parts = split_name(text)
         require_usage(shared, parts)
-        first = ("pg_catalog",) if shared.silent else ()  # stored text has bare names for the built-in ones
+        first = ("pg_catalog",) if shared.silent else ()  # stored text does not qualify built-in names
         return object_named(shared.catalog, kind, parts, (*first, *shared.env.search_path)).id
 
     return look_up
@@ -270,6 +270,6 @@ _LOOKUPS: dict[int, Callable[[Shared, str], int]] = {
 
 
 def lookup_reg_literal(shared: Shared, target: int, text: str) -> int:
-    """The oid that a reg* literal means: a number as it is, '-' for none, else a name."""
+    """The oid of a reg* literal, which is a number, '-' for none, or a name."""
     written = written_oid(text)
     return _LOOKUPS[target](shared, text) if written is None else written

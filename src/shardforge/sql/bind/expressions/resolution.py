@@ -32,10 +32,10 @@ class OperatorCandidate:
 
 @dataclass(frozen=True, slots=True)
 class FunctionCandidate:
-    """A function as one call could use it.
+    """A function matched against the arguments of one call.
 
-    `types` has one type for each argument given; `order` gives, for each of the function's own arguments, the offset
-    of the argument given for it, or -1 for its default. `spread` is how many last arguments VARIADIC collects.
+    `types` has one type for each given argument. `order` has, for each of the function's parameters, the offset of its
+    argument, or -1 for its default. `spread` is the number of trailing arguments that VARIADIC collects.
     """
 
     row: pgdata.ProcRow
@@ -44,7 +44,7 @@ class FunctionCandidate:
     spread: int = 0
     defaults: int = 0
     has_twin: bool = False
-    """Whether another function takes the same arguments, by defaults or VARIADIC, so that neither can be chosen."""
+    """Whether another function accepts the same arguments through defaults or VARIADIC, making the call ambiguous."""
 
 
 class Ambiguous:
@@ -142,12 +142,12 @@ def _by_category_of_unknowns[C: _HasTypes](
 
 @lru_cache(maxsize=2048)
 def shipped_operators(name: str, kind: str, sources: frozenset[str]) -> tuple[OperatorCandidate, ...]:
-    """The operators of that name and `oprkind`, of PostgreSQL or of built-in extensions."""
+    """The operators of this name and `oprkind` in core PostgreSQL or in built-in extensions."""
     return operator_candidates(pgdata.operators_named(name, sources), kind)
 
 
 def operator_candidates(rows: Iterable[pgdata.OperatorRow], kind: str) -> tuple[OperatorCandidate, ...]:
-    """Those of some operators that have this `oprkind`."""
+    """The candidates among `rows` that have this `oprkind`."""
     return tuple(
         OperatorCandidate(row, (row.oprleft, row.oprright) if kind == "b" else (row.oprright,))
         for row in rows
@@ -159,9 +159,9 @@ def operator_candidates(rows: Iterable[pgdata.OperatorRow], kind: str) -> tuple[
 def resolve_operator(
     name: str, left: int | None, right: int, sources: frozenset[str] | None = None
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
-    """The operator for operands of these types; `left` is None for a prefix operator.
+    """The operator for operands of these types. `left` is None for a prefix operator.
 
-    `sources`: where they are looked for; None: among PostgreSQL's own and those of the operands' types.
+    `sources` lists where to search. The default is core PostgreSQL and the extensions of the operands' types.
     """
     if sources is None:
         sources = pgdata.CORE | {pgdata.extension_of(left or 0), pgdata.extension_of(right)}
@@ -205,7 +205,7 @@ def choose_operator(
 
 
 def candidate(row: pgdata.ProcRow, count: int, names: tuple[str, ...], *, expand: bool) -> FunctionCandidate | None:
-    """The function as a call with `count` arguments, the last of which have `names`, could use it."""
+    """Match a function against a call with `count` arguments, the last of which have `names`. None if it fails."""
     total = row.pronargs
     if names:
         return None if expand and row.provariadic else _by_name(row, count, names)
@@ -245,14 +245,14 @@ def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> Functio
 
 
 def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]:
-    """Keep the non-variadic one among candidates with the same argument types. Other duplicates are twins."""
+    """Among candidates with equal argument types, prefer the non-variadic one. Otherwise set `has_twin`."""
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for candidate in candidates:
         other = by_types.get(candidate.types)
         if other is None or (other.spread and not candidate.spread):
             by_types[candidate.types] = candidate
         elif bool(other.spread) == bool(candidate.spread) and other.row.proargtypes != candidate.row.proargtypes:
-            # With the very same parameters, they are of different schemas: the first hides the other.
+            # Functions with identical parameters are in different schemas, so there the first shadows the other.
             by_types[candidate.types] = replace(other, has_twin=True)
     return list(by_types.values())
 
@@ -261,7 +261,7 @@ def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]
 def function_candidates(
     name: str, count: int, names: tuple[str, ...], expand: bool, sources: frozenset[str] = pgdata.CORE
 ) -> tuple[FunctionCandidate, ...]:
-    """Every function of that name that takes so many arguments."""
+    """Every function of this name that accepts `count` arguments."""
     found = [candidate(row, count, names, expand=expand) for row in pgdata.procs_named(name, sources)]
     return tuple(deduplicated([c for c in found if c is not None]))
 
@@ -279,7 +279,7 @@ def resolve_function(
 
 
 def choose(actual: tuple[int, ...], candidates: Sequence[FunctionCandidate]) -> FunctionCandidate | Ambiguous | Missing:
-    """The function for arguments of these types among those that take so many."""
+    """Choose the function for these argument types among candidates that accept this number of arguments."""
     earlier = [c for c in candidates if c.row.oid not in pgdata.LATER_VECTOR_OIDS]
     if len(earlier) < len(candidates) and (found := choose(actual, earlier)) is not MISSING:
         return found
@@ -295,5 +295,5 @@ def choose(actual: tuple[int, ...], candidates: Sequence[FunctionCandidate]) -> 
 
 @lru_cache(maxsize=4096)
 def has_exact_function(name: str, actual: tuple[int, ...], names: tuple[str, ...], expand: bool) -> bool:
-    """Whether a function declares exactly these argument types: it goes before a cast written as a call."""
+    """Whether a function declares exactly these argument types. If so, it wins over a function-style cast."""
     return any(c.types == actual for c in function_candidates(name, len(actual), names, expand))

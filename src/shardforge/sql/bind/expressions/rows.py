@@ -1,4 +1,4 @@
-"""The fields of row values: of tables' row types, row constructors, and functions with several results."""
+"""Finds the fields of row values: table row types, row constructors, and functions with several outputs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from shardforge.sql.types import oids
 
 
 def output_fields(row: pgdata.ProcRow | None, args: Sequence[Expression]) -> Fields:
-    """The result columns of a function with OUT or TABLE arguments; none when it has at most one."""
+    """The result columns of a function with OUT or TABLE parameters. Empty if it has at most one."""
     if row is None or not row.proargmodes:
         return ()
     names = row.proargnames or ("",) * len(row.proallargtypes)
@@ -47,7 +47,7 @@ def output_fields(row: pgdata.ProcRow | None, args: Sequence[Expression]) -> Fie
 
 
 def relation_fields(shared: Shared, type_oid: int) -> Fields | None:
-    """The columns of a table's row type. They are not known to stored text that is bound without a catalog."""
+    """The columns of a table's row type. None for stored text that is bound without a catalog."""
     catalog: CatalogSnapshot | None = shared.catalog
     relation = None if catalog is None else catalog.row_type(type_oid)
     if relation is None:
@@ -79,7 +79,7 @@ def fields_of(shared: Shared, expression: Expression) -> Fields | None:
 
 
 def known_fields(shared: Shared, expression: Expression) -> Fields | None:
-    """The same by the names that the text knows. A field that is newer than its definition has an empty one."""
+    """Like `fields_of`, but with the definition's names. A field newer than the definition has an empty name."""
     fields = fields_of(shared, expression)
     row = shared.recorded_row(expression) if fields else None
     if fields is None or row is None:

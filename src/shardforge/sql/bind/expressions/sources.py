@@ -1,4 +1,4 @@
-"""Where the values of a relation's columns come from. Collations and domains are derived along these. PURE."""
+"""Finds the source expressions of a relation's columns, from which collations and domains are derived. PURE."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.sql.types.collation.values import key_type
 
 
 def made_columns(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
-    """The columns that a relation makes from others, each with where its values come from."""
+    """Yield each column that a relation computes, with its source expressions or columns."""
     match node:
         case tree.Project(outputs=pairs) | tree.ProjectSet(outputs=pairs) | tree.CteScan(columns=pairs):
             yield from ((column, (one,)) for column, one in pairs)
@@ -31,7 +31,7 @@ def made_columns(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
                 )
                 if key_type(call.type) != oids.RECORD:
                     yield from ((column, (call,)) for column in group)
-                elif not (isinstance(call, tree.Call) and call.columns):  # else a definition list has declared them
+                elif not (isinstance(call, tree.Call) and call.columns):  # else a column definition list declares them
                     yield from ((one, (tree.FieldSelect(call, at, oids.INTERNAL),)) for at, one in enumerate(group))
         case tree.Insert() | tree.Update() | tree.Delete():
             returned = zip(node.returning or (), node.returning_expressions, strict=False)

@@ -1,4 +1,4 @@
-"""Subqueries in expressions.
+"""Binds subqueries in expressions.
 
 Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformSubLink).
 """

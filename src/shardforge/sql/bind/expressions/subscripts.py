@@ -1,4 +1,4 @@
-"""Subscripts and slices of arrays, and subscripts of jsonb and hstore.
+"""Binds subscripts and slices of arrays, and subscripts of jsonb and hstore.
 
 Source: PostgreSQL 15, src/backend/parser/parse_node.c (transformContainerSubscripts), arraysubs.c, jsonbsubs.c.
 """
@@ -56,7 +56,7 @@ def subscript(scope: Scope, base: Expression, steps: list[Node], location: int |
 
 
 def _letter(scope: Scope, name: Expression, steps: list[Node], location: int | None) -> Expression:
-    """name[i]: its letters count from 0."""
+    """Bind a subscript of a `name` value. Its characters are numbered from 0."""
     [(_, index)] = bind_steps(scope, steps)
     assert index is not None, "a plain subscript"
     shared = scope.shared

@@ -1,4 +1,4 @@
-"""Window function calls, WINDOW definitions and frames.
+"""Binds window function calls, WINDOW definitions and frames.
 
 Source: PostgreSQL 15, src/backend/parser/parse_agg.c (transformWindowFuncCall), parse_clause.c
 (transformWindowDefinitions, transformFrameOffset); include/nodes/parsenodes.h (FRAMEOPTION_*).
@@ -91,7 +91,7 @@ def _check_contents(scope: Scope, args: tuple[Expression, ...], condition: Expre
 
 
 def define_windows(scope: Scope, items: list[Node]) -> None:
-    """The WINDOW clause, read before the select list so that calls find their windows."""
+    """Bind the WINDOW clause. This precedes the select list, so that its calls can find their windows."""
     for item in items:
         definition = item["WindowDef"]
         name = definition["name"]
@@ -143,7 +143,7 @@ def _make(scope: Scope, node: Node, name: str | None) -> WindowDefinition:
 
 
 def _window_expression(scope: Scope, node: Node) -> Expression:
-    """An expression of PARTITION BY or ORDER BY: constants are constants here, not positions."""
+    """Bind a PARTITION BY or ORDER BY expression. An integer is a constant here, not a column position."""
     made = resolve_unknown(scope, bind_in(scope, node, "window"), location_of(node))
     windows = {column for window in scope.windows for column, _ in window.calls}
     for part in nodes(made):

@@ -51,7 +51,7 @@ def _bind_xml(scope: Scope, node: Node) -> Expression:
             raise scope.shared.error(f'XML attribute name "{names[-1]}" appears more than once', "42601", location)
     items = node.get("args", [])[: 1 if kind.startswith("parse") else None]
     operand = _OPERANDS.get(kind.removesuffix(" document") if kind.startswith("parse") else kind)
-    if kind == "root":  # the grammar adds a number for what STANDALONE says
+    if kind == "root":  # the grammar encodes STANDALONE as an integer argument
         typed = zip(items, (oids.XML, oids.TEXT, oids.INT4), strict=True)
         args = [coerce_to_specific(scope, bind(scope, item), oid, "XMLROOT", location_of(item)) for item, oid in typed]
     elif operand is None:

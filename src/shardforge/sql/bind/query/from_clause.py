@@ -1,4 +1,4 @@
-"""FROM: items and joins, and the namespace that they make.
+"""Binds the items and joins of a FROM clause, and builds its namespace.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformFromClause, transformFromClauseItem).
 """
@@ -67,7 +67,7 @@ _JOINS = {
 
 
 def bind_from(scope: Scope, items: list[Node]) -> RangeItem | None:
-    """The FROM list as one item (a cross join of its members); the scope's namespace is filled."""
+    """Bind a FROM list as one item, the cross join of its members, and fill the scope's namespace."""
     whole: RangeItem | None = None
     for node in items:
         item, visible = bind_item(scope, node)
@@ -96,7 +96,7 @@ def _finisher(kind: str, condition: Expression | None, right_item: RangeItem) ->
 
 
 def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) -> None:
-    """42712 for a relation name used twice."""
+    """Raise 42712 if a relation name is used twice."""
     for entry in new:
         if not entry.relation or entry.alias is None:
             continue
@@ -123,7 +123,7 @@ def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
 def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     for kind, inner in node.items():
         if kind == "RangeVar" and "reveals" in inner:
-            from shardforge.sql.bind.dml.revealed import bind_revealed  # which opens relations too
+            from shardforge.sql.bind.dml.revealed import bind_revealed  # a circular import
 
             return bind_revealed(scope, inner)
         if kind == "RangeVar":
@@ -131,7 +131,7 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
             return item, [Visible(item.alias, item.columns, item)]
         if kind == "RangeSubselect":
             item = _bind_subselect(scope, inner)
-            unqualified = not inner.get("qualified")  # the rows of a rule are no part of `*`
+            unqualified = not inner.get("qualified")  # `*` excludes a rule's OLD and NEW
             alias = item.alias if "alias" in inner else None
             return item, [Visible(alias, item.columns, item, alias is not None, unqualified)]
         if kind in ("RangeFunction", "JsonTable", "RangeTableFunc"):
@@ -211,7 +211,7 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
         if stored is not None:
             return TableItem(stored.pages, alias)
         return VirtualItem(found, alias)
-    if not node.get("written"):  # the relation of a statement with rules takes SELECT only for the columns it reads
+    if not node.get("written"):  # a rewritten statement's target needs SELECT only on the columns it reads
         needs.relation(found.id, "r")
     if isinstance(found, Table):
         if found.query is not None:
@@ -247,7 +247,7 @@ def _require_populated(scope: Scope, table: Table) -> None:
 
 
 def require_unrestricted(scope: Scope, view: View) -> None:
-    """Raises: 55000 if the session has closed views, as pg_dump does in case a table is swapped for one."""
+    """Raises: 55000 if the session restricts views, as pg_dump does in case a table is replaced by one."""
     shared = scope.shared
     if shared.env.defines or shared.env.settings is SESSIONLESS:
         return
@@ -256,7 +256,7 @@ def require_unrestricted(scope: Scope, view: View) -> None:
 
 
 def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
-    """A FROM item over the rows that a view shows."""
+    """A FROM item over a view's rows."""
     query = bind_view(scope, view, alias)
     item = SubqueryItem(scope.shared, query, alias)
     columns = [c for c in view.columns if not c.dropped]
@@ -274,7 +274,7 @@ def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
 
 
 def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
-    """The view's query, bound afresh; `alias`: what a SELECT that may lock its rows calls it."""
+    """Bind the view's query afresh. `alias` is the view's name in the enclosing SELECT's locking clauses."""
     from shardforge.sql.bind.query.select import bind_query
 
     shared = scope.shared
@@ -293,7 +293,7 @@ def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
 
 
 def _locked(scope: Scope, alias: str | None, query: Node) -> Node:
-    """The query of a subquery or view, which locks what the SELECT around it wants locked."""
+    """Push the enclosing SELECT's locking clauses down into the query of a subquery or view."""
     clauses = [
         {"LockingClause": {key: value for key, value in clause.items() if key != "lockedRels"}}
         for clause in (each["LockingClause"] for each in scope.locking)
@@ -305,7 +305,7 @@ def _locked(scope: Scope, alias: str | None, query: Node) -> Node:
 
 
 def _own(scope: Scope, item: RangeItem) -> None:
-    """Columns that have their ids already belong to this level from the start."""
+    """Register the columns that already have ids as belonging to this query level."""
     for column in item.columns:
         if column.id is not None:
             scope.own[column.id] = column
@@ -340,7 +340,7 @@ def _bind_cte(scope: Scope, name: str, alias: str, location: int) -> RangeItem |
 
 
 def rename_columns(scope: Scope, item: RangeItem, alias: Node | None) -> None:
-    """Column names of an alias: `t(a, b)`."""
+    """Apply the column names of an alias, as in `t(a, b)`."""
     if alias is None or "colnames" not in alias:
         return
     names = [c["String"].get("sval", "") for c in alias["colnames"]]
@@ -557,7 +557,7 @@ def _merge(
 
 
 def key_of(scope: Scope, item: RangeItem) -> ColumnId:
-    """The row key of a table in FROM, asked for."""
+    """Mark the row key of a table in FROM as used, and return its column id."""
     reference = scope.use(item.key_column(), scope, None)
     assert isinstance(reference, ColumnRef), "a row key is a plain column"
     return reference.column

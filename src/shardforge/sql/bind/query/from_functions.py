@@ -1,4 +1,4 @@
-"""Functions in FROM: one or several side by side, with ordinality and column definition lists; table constructs.
+"""Binds functions in FROM, including ROWS FROM, WITH ORDINALITY, column definition lists, JSON_TABLE and XMLTABLE.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeFunction), parse_relation.c
 (addRangeTableEntryForFunction).
@@ -107,9 +107,10 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
 
 
 def _declared(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
-    """An expression of type record, with the fields and the domains that a column definition list expects of it.
+    """Annotate a `record` expression with the fields and domains that a column definition list declares.
 
-    The NULL of a user's function may have its domain already. Only the body knows that, so it checks those.
+    A NULL from a user-defined function might already have its domain. Only the function's body can know that, so the
+    body checks those NULLs.
     """
     is_own = isinstance(record, Call) and record.proc >= FIRST_USER_OID
     domains = tuple(written_type(scope.shared, one["ColumnDef"]["typeName"]).domain for one in definitions)
@@ -156,7 +157,7 @@ def bind_table_construct(scope: Scope, kind: str, node: Node) -> RangeItem:
 
 
 def _collate(scope: Scope, column: ColumnId, type_oid: int, definition: Node) -> None:
-    """Note the domain and the collation of a column of a definition list. Raises: 42804, 42704."""
+    """Record the domain and collation of a column in a column definition list. Raises: 42804, 42704."""
     shared, clause = scope.shared, definition.get("collClause")
     domain = shared.listed_domains[column] = written_type(shared, definition["typeName"]).domain
     name = shared.domain_collation(domain)
@@ -170,7 +171,7 @@ def _collate(scope: Scope, column: ColumnId, type_oid: int, definition: Node) ->
 
 
 def _expanded(items: list[Node]) -> list[tuple[Node, list[Node]]]:
-    """(function, column definitions); unnest of several arrays is several unnests."""
+    """Return (function, column definitions) pairs. A multi-argument unnest expands to one unnest per array."""
     function = items[0]
     definitions = items[1].get("List", {}).get("items", []) if len(items) > 1 else []
     call = function.get("FuncCall")
@@ -236,7 +237,7 @@ def _scalar_name(row: pgdata.ProcRow | None, function: Node, alias: str | None) 
 
 
 def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
-    """A relation whose rows a routine holds in a variable; None when the name means none."""
+    """Bind a transition table, whose rows are held in a routine's variable. None if there is none of this name."""
     variables = scope.shared.variables
     found = None if variables is None else variables.relation(name)
     if found is None:

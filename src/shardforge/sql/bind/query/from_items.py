@@ -1,4 +1,7 @@
-"""FROM items: what each offers to the namespace, and the relation that it becomes once its used columns are known."""
+"""Defines the kinds of FROM items.
+
+Each item provides columns to the namespace, and builds its relation once it is known which columns are used.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,11 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.types import oids
 
 ROW_KEY = 0
-"""The attnum that stands for the encoded primary row key."""
+"""The pseudo-attnum of the encoded primary row key."""
 TABLE_OID = -6
 """The attnum of `tableoid`."""
 PRESENT = -100
-"""The attnum of a column that is true in every row, and so NULL where an outer join has found none."""
+"""The pseudo-attnum of a column that is true in every row, and therefore NULL only if an outer join found no row."""
 
 
 type Pairs = tuple[tuple[ColumnId, int], ...]
@@ -38,7 +41,7 @@ type Pairs = tuple[tuple[ColumnId, int], ...]
 
 
 class RangeItem(ABC):
-    """A FROM item. `build` is called once, when no further column of it can be asked for."""
+    """A FROM item. `build` is called once, after all references to its columns have been bound."""
 
     __slots__ = (
         "alias",
@@ -59,10 +62,10 @@ class RangeItem(ABC):
     def __init__(self, alias: str | None) -> None:
         self.alias = alias
         self.aliased = False
-        """Whether the alias is the statement's own rather than the relation's name."""
+        """Whether the statement gave an explicit alias."""
         self.columns: Sequence[RangeColumn] = ()
         self.places: list[RangeColumn | None] | None = None
-        """The columns in the places that they had when the definition was made (`known_columns`)."""
+        """The columns in the positions that they had when the definition was created (`known_columns`)."""
         self.relation_id = 0
         self.relation_name = alias
         self.row_type = 0
@@ -70,15 +73,15 @@ class RangeItem(ABC):
         self.nullable = False
         """Whether the item is on the nullable side of an outer join."""
         self.scalar: RangeColumn | None = None
-        """The only column of a scalar function, which the item's name also means."""
+        """The only column of a scalar function. The item's name also refers to it."""
         self.shapes: dict[int, Fields] = {}
         """The fields of columns that are anonymous rows, by attnum."""
         self.system: dict[int, RangeColumn] = {}
         self.lateral = False
-        """May use columns of the items to its left."""
+        """Whether it can reference columns of the items to its left."""
 
     def system_column(self, name: str, attnum: int, type_oid: int) -> RangeColumn:
-        """A column that * does not show."""
+        """Get or create a column that `*` omits."""
         found = self.system.get(attnum)
         if found is None:
             found = self.system[attnum] = RangeColumn(name, type_oid, -1, self, self.relation_id, attnum, hidden=True)
@@ -93,18 +96,18 @@ class RangeItem(ABC):
         return self.system_column("(present)", PRESENT, oids.BOOL)
 
     def _marked(self, relation: Relation) -> Relation:
-        """The relation with the column `presence`, if that has been asked for."""
+        """Add the `presence` column to the relation, if it is used."""
         marker = self.system.get(PRESENT)
         if marker is None or marker.id is None:
             return relation
         return Join("cross", relation, Values((marker.id,), ((Const(True, oids.BOOL),),)), None)
 
     def as_stored(self) -> Sequence[RangeColumn]:
-        """The columns as a change reads them, to write the row again."""
+        """The columns as a DML statement reads them in order to rewrite the row."""
         return self.columns
 
     def used(self) -> Pairs:
-        """(column id, attnum) of every column that has been asked for."""
+        """(column id, attnum) of every used column."""
         found = [(c.id, c.attnum) for c in self.columns if c.id is not None and c.source is None]
         if self.system:
             found += [(c.id, c.attnum) for c in self.system.values() if c.id is not None]
@@ -112,7 +115,7 @@ class RangeItem(ABC):
 
     @abstractmethod
     def build(self) -> Relation:
-        """The relation."""
+        """Build the relation that returns the item's used columns."""
 
 
 class TableItem(RangeItem):
@@ -144,7 +147,7 @@ class TableItem(RangeItem):
         return self.key_column()
 
     def as_stored(self) -> Sequence[RangeColumn]:
-        """The columns as the row stores them. A virtual column is not computed for this."""
+        """The columns as they are stored. Virtual columns are not computed."""
         return [self.system_column(c.name, c.attnum, c.type) if c.attnum in self._virtual else c for c in self.columns]
 
     def build(self) -> Relation:
@@ -165,7 +168,7 @@ class TableItem(RangeItem):
 
 
 class VirtualItem(RangeItem):
-    """A catalog table; its columns go by position, from 0."""
+    """A catalog table. Its scan addresses columns by zero-based position."""
 
     __slots__ = ("virtual",)
 
@@ -191,7 +194,7 @@ class VirtualItem(RangeItem):
 
 
 class SubqueryItem(RangeItem):
-    """A subquery or view: its columns are the query's outputs, under their own ids."""
+    """A subquery or view. Its columns are the query's outputs, with the same ids."""
 
     __slots__ = ("barrier", "query", "unnamed")
 
@@ -200,7 +203,7 @@ class SubqueryItem(RangeItem):
         self.query = query
         self.barrier = False
         self.unnamed = False
-        """Whether it was written without an alias, so that no name means it."""
+        """Whether it has no alias, so that it cannot be referenced by name."""
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]
 
     def build(self) -> Relation:
@@ -208,7 +211,7 @@ class SubqueryItem(RangeItem):
 
 
 class CteItem(RangeItem):
-    """A reference to a WITH query. Every column gets an id of this reference's own."""
+    """A reference to a WITH query. Each reference has its own column ids."""
 
     __slots__ = ("number", "pairs")
 
@@ -249,7 +252,7 @@ class FunctionItem(RangeItem):
 
 
 class RelationItem(RangeItem):
-    """A relation that is complete already, such as VALUES."""
+    """A FROM item for a relation that is already built, such as VALUES."""
 
     __slots__ = ("relation",)
 
@@ -262,7 +265,7 @@ class RelationItem(RangeItem):
 
 
 class JoinItem(RangeItem):
-    """A join of two items; `finish` makes the node from the built sides."""
+    """A join of two items. `finish` builds the join node from the two built sides."""
 
     __slots__ = ("finish", "left", "right")
 

@@ -1,4 +1,4 @@
-"""The GROUP BY clause: expressions, positions, aliases, ROLLUP, CUBE and GROUPING SETS.
+"""Binds the GROUP BY clause: expressions, positions, aliases, ROLLUP, CUBE and GROUPING SETS.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformGroupClause).
 """
@@ -16,7 +16,7 @@ from shardforge.sql.bind.scope import Node, Scope
 def bind_group_clause(
     scope: Scope, items: list[Node], targets: list[Target], keys: Keys, distinct: bool
 ) -> list[Set] | None:
-    """Fill `keys`; the grouping sets, or None when there is just the one of all keys."""
+    """Fill `keys` and return the grouping sets, or None for a plain GROUP BY."""
     parts: list[list[Set]] = []
     plain = True
     for item in items:
@@ -36,7 +36,7 @@ def bind_group_clause(
 
 
 def _offsets(scope: Scope, node: Node, targets: list[Target], keys: Keys) -> list[int]:
-    """The keys of one plain item; a row stands for its members."""
+    """The key offsets of one plain item. A parenthesized list is flattened."""
     if "RowExpr" in node and node["RowExpr"].get("row_format") == "COERCE_IMPLICIT_CAST":
         return [offset for item in node["RowExpr"].get("args", []) for offset in _offsets(scope, item, targets, keys)]
     target = find_target(scope, node, list(targets), "group")

@@ -1,9 +1,11 @@
-"""GROUP BY: keys, grouping sets, and the rewriting of everything above to use them.
+"""Builds GROUP BY keys and grouping sets, and rewrites the expressions above the grouping to use them.
 
-After grouping, an expression may use the group keys, aggregates, and columns that the keys determine (a table's
-primary key determines its columns). `Regrouping` replaces the first two by their columns, adds the third as
-further keys and refuses the rest. Source: PostgreSQL 15, src/backend/parser/parse_agg.c (parseCheckAggregates,
-check_ungrouped_columns, expand_grouping_sets), parse_clause.c (transformGroupClause).
+After grouping, an expression can use the group keys, aggregates, and columns that functionally depend on the keys
+(through a table's primary key). `Regrouping` replaces the first two by their output columns, adds the third as extra
+keys, and rejects any other column.
+
+Source: PostgreSQL 15, src/backend/parser/parse_agg.c (parseCheckAggregates, check_ungrouped_columns,
+expand_grouping_sets), parse_clause.c (transformGroupClause).
 """
 
 from __future__ import annotations
@@ -44,10 +46,11 @@ class Keys:
         """The select list entry by which each key was named, by the key's offset."""
 
     def add(self, target: Target, *, listed: bool) -> int:
-        """The offset of the key that an expression is. `listed`: it is an entry of the select list.
+        """Add an expression as a key if needed, and return its offset. `listed` is set for a select list entry.
 
-        A constant is a key as that entry alone: it stays itself in all other expressions, where a grouping set
-        without the key would make it NULL. So is the second of two equal entries, which other sets may have.
+        A constant key applies only to its own entry. Other expressions keep the constant, since a grouping set without
+        the key would turn it into NULL. The second of two equal entries also gets its own key, as other sets might use
+        it.
         """
         if target.key is not None:
             return target.key
@@ -95,7 +98,7 @@ def combine(items: list[list[Set]], *, distinct: bool) -> list[Set]:
 
 
 class Regrouping:
-    """Rewrites expressions over the rows before grouping to ones over the groups."""
+    """Rewrites expressions over the ungrouped rows into expressions over the groups."""
 
     def __init__(self, scope: Scope, keys: list[Expression], sets: list[Set] | None) -> None:
         self.scope = scope
@@ -125,14 +128,14 @@ class Regrouping:
         return found
 
     def target(self, target: Target) -> Expression:
-        """An entry of the select list over the groups."""
+        """Rewrite a select list entry over the groups."""
         if target.key is None:
             return cast("Expression", self.apply(target.expression))
         column, key = self.keys[target.key]
         return ColumnRef(column, key.type, key.typmod)
 
     def apply(self, value: Any) -> Any:
-        """`value` (an expression, or a tuple holding some) over the groups."""
+        """Rewrite `value`, an expression or a tuple that contains expressions, over the groups."""
         if isinstance(value, tuple):
             if not value:
                 return value
@@ -158,7 +161,7 @@ class Regrouping:
         return replace(value, **updates) if updates else value
 
     def check_direct(self, arguments: tuple[Expression, ...]) -> None:
-        """Arguments before WITHIN GROUP are the same for all rows of a group. Raises: 42803."""
+        """Check that an ordered-set aggregate's direct arguments are constant within a group. Raises: 42803."""
         self._detail = "Direct arguments of an ordered-set aggregate must use only grouped columns."
         found, self._detail = self.apply(arguments), ""
         if found is not arguments and self.sets is not None and len(self.sets) > 1:
@@ -204,7 +207,7 @@ class Regrouping:
         raise self.scope.shared.error(message, "42803", location, detail=self._detail)
 
     def _determined(self, column: RangeColumn) -> bool:
-        """Whether the keys hold the primary key of the column's table."""
+        """Whether the keys include the primary key of the column's table."""
         table = column.item.table
         if table is None or not table.indexes:
             return False
@@ -243,7 +246,7 @@ class Regrouping:
         )
 
     def _expand_keys(self, below: Relation) -> ProjectSet:
-        """Keys that return sets are expanded below the grouping; what it needs besides is passed through."""
+        """Expand set-returning keys below the grouping, and pass through the other columns that it needs."""
         outputs: list[tuple[ColumnId, Expression]] = []
         for position, (column, key) in enumerate(self.keys):
             if has_set(key):
@@ -269,7 +272,7 @@ class Regrouping:
 
 
 def _is_constant(expression: Expression) -> bool:
-    """Whether an expression has one value, whatever the row and the time."""
+    """Whether an expression has the same value for every row and at any time."""
     return not any(
         isinstance(part, (ColumnRef, Subquery)) or (isinstance(part, Call) and (part.volatile != "i" or part.retset))
         for part in nodes(expression)

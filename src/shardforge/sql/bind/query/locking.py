@@ -1,4 +1,4 @@
-"""FOR UPDATE, NO KEY UPDATE, SHARE and KEY SHARE.
+"""Binds the locking clauses FOR UPDATE, NO KEY UPDATE, SHARE and KEY SHARE.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformLockingClause).
 """
@@ -38,14 +38,18 @@ _RANKS = {"block": 0, "skip": 1, "error": 2}
 
 @dataclass(slots=True, eq=False)
 class Locks:
-    """Row keys to lock: (key below the select list, key above it, table), by strength and policy."""
+    """The row locks that a SELECT takes.
+
+    `wanted` maps each row key column to (table, strength, wait policy). `above` maps it to its id above the select
+    list.
+    """
 
     scope: Scope
     wanted: dict[ColumnId, tuple[Table, int, str]] = field(default_factory=dict)
     above: dict[ColumnId, ColumnId] = field(default_factory=dict)
 
     def add(self, key: ColumnId, table: Table, strength: int, policy: str) -> None:
-        """Add a table to lock. Of two requests for one table, the stronger counts."""
+        """Add a table to lock. If it is requested twice, the stronger request wins."""
         if key in self.wanted:
             _, other, its = self.wanted[key]
             strength = max(strength, other)
@@ -55,7 +59,7 @@ class Locks:
             self.above[key] = self.scope.shared.new_column()
 
     def passed_through(self) -> tuple[tuple[ColumnId, Expression], ...]:
-        """The keys as further outputs of the select list."""
+        """The row keys as extra outputs of the select list."""
         return tuple((above, ColumnRef(below, oids.BYTEA)) for below, above in self.above.items())
 
     def wrap(self, relation: Relation) -> Relation:
@@ -126,7 +130,7 @@ def _lock(
         if item.table.query is not None:
             raise scope.shared.error(f'cannot lock rows in materialized view "{item.table.name}"', "42809")
         scope.shared.env.needs.relation(item.table.id, "w")
-        if isinstance(item, TableItem):  # a row is locked only by those who may update it
+        if isinstance(item, TableItem):  # a row can be locked only if the UPDATE policies allow it
             row = Visible(item.alias, item.columns, item)
             item.policies = [*visible_rows(scope, item.table, row, "w"), *item.policies]
         locks.add(key_of(scope, item), item.table, strength, policy)

@@ -1,4 +1,6 @@
-"""TABLESAMPLE: a condition on the rows of a table, before any other. SYSTEM_ROWS takes the first of a random order.
+"""Binds TABLESAMPLE as a filter on a table's rows that precedes all other conditions.
+
+SYSTEM_ROWS instead takes the first rows in a random order.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeTableSample).
 """
@@ -20,14 +22,14 @@ from shardforge.sql.types import oids
 
 _METHODS: Final = ("bernoulli", "system")
 _DRAWN: Final = 3313
-"""bernoulli(internal), which is given the share; or the number of rows, which it checks."""
+"""bernoulli(internal). Its argument is the percentage to sample, or a row count that it only validates."""
 _DRAWN_AGAIN: Final = 3314
-"""system(internal), which is given the share, the row's place and the seed."""
+"""system(internal), used for REPEATABLE. Its arguments are the percentage, the row's ctid and the seed."""
 _RANDOM: Final = 1598
 
 
 def sample(scope: Scope, item: RangeItem, node: Node) -> None:
-    """Have a FROM item give some of its rows. Raises: 0A000, 42704, 2202H."""
+    """Apply a TABLESAMPLE clause to a FROM item. Raises: 0A000, 42704, 2202H."""
     shared, location = scope.shared, node.get("location", 0)
     if not isinstance(item, TableItem):
         raise shared.error("TABLESAMPLE clause can only be applied to tables and materialized views", "0A000", location)

@@ -1,6 +1,6 @@
-"""SEARCH and CYCLE of a recursive WITH query: the same query without them, with the columns that they add.
+"""Rewrites a recursive WITH query that has SEARCH or CYCLE into a plain one that computes the added columns.
 
-Both terms become subqueries, and what selects from them adds the columns:
+Both terms become subqueries, and an outer SELECT over each adds the columns:
 
     SELECT n, ARRAY[ROW(n)] FROM (first term) "*" (n)
     UNION ALL
@@ -21,7 +21,7 @@ from shardforge.sql.bind.names import column_name
 Node = dict[str, Any]
 Raise = Callable[[str, str], Exception]
 _TERM: Final = "*"
-"""The name of the subqueries: nobody else can have written it so."""
+"""The alias of the subqueries, chosen so that it does not clash with a user's name."""
 
 
 class _Added(NamedTuple):
@@ -81,7 +81,7 @@ def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _A
     def marked(condition: Node) -> Node:
         return {"CaseExpr": {"args": [{"CaseWhen": {"expr": condition, "result": value}}], "defresult": default}}
 
-    first = marked({"A_Const": {"boolval": {}}})  # the default, in the type that suits both marks
+    first = marked({"A_Const": {"boolval": {}}})  # the default, in the common type of both marks
     return _Added("cycle mark", mark, first, marked(met)), _path("cycle path", path, columns)
 
 
@@ -96,7 +96,7 @@ def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) 
 
 
 def _alias(items: Any, name: str) -> str | None:
-    """The alias of the WITH query where it stands in FROM, outside subqueries."""
+    """The alias under which the WITH query appears in FROM, ignoring subqueries."""
     for item in items:
         ((kind, node),) = item.items()
         if kind == "RangeVar" and node["relname"] == name and "schemaname" not in node:
@@ -117,7 +117,7 @@ def _item_names(items: Any) -> Iterator[str | None]:
 
 
 def _without_star(target: Node, step: Node, alias: str, names: list[str]) -> list[Node]:
-    """An entry of the recursive term's select list. A star there does not stand for the added columns."""
+    """Expand a star in the recursive term's select list, so that it excludes the added columns."""
     fields = target["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [{}])
     if "A_Star" not in fields[-1] or len(fields) > 2:
         return [target]
@@ -132,7 +132,7 @@ def _without_star(target: Node, step: Node, alias: str, names: list[str]) -> lis
 
 
 def without_clauses(node: Node, error: Raise) -> Node:
-    """The CommonTableExpr without SEARCH and CYCLE. Raises what `error` makes of a message and an SQLSTATE."""
+    """Rewrite a CommonTableExpr without SEARCH and CYCLE. `error` builds an exception from (message, SQLSTATE)."""
     name, query = node["ctename"], node["ctequery"].get("SelectStmt", {})
     if query.get("op") != "SETOP_UNION" or query["rarg"].get("op") != "SETOP_NONE":
         raise error("WITH query is not recursive", "42601")

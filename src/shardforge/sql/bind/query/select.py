@@ -1,4 +1,4 @@
-"""SELECT: its clauses bound in PostgreSQL's order, then put together as relations.
+"""Binds the clauses of a SELECT in PostgreSQL's order, then assembles them into this tree of relations:
 
     WITH > LIMIT > lock > sort > DISTINCT > select list > windows > HAVING > grouping > WHERE > FROM
 
@@ -97,7 +97,7 @@ def bind_query(scope: Scope, node: Node, *, resolve: bool = True) -> Query:
 
 
 def bind_simple(scope: Scope, node: Node) -> Select:
-    """A SELECT or VALUES without set operation; its WITH clause is bound already."""
+    """Bind a SELECT or VALUES without a set operation. Its WITH clause must already be bound."""
     if "valuesLists" in node:
         return _bind_values(scope, node)
     scope.locking = node.get("lockingClause", ())
@@ -169,7 +169,7 @@ def _bind_distinct(select: Select, items: list[Node]) -> None:
 
 
 def _check_distinct_on(select: Select, sites: list[int | None]) -> None:
-    """The DISTINCT ON expressions are the first ORDER BY ones, in any order."""
+    """Check that the DISTINCT ON expressions match the leading ORDER BY expressions, in any order."""
     left = list(select.distinct_on)
     for target, _ in select.sort:
         if not left:
@@ -268,7 +268,7 @@ def _value_rows(scope: Scope, lists: list[Node]) -> tuple[Relation, list[tuple[i
 def bind_value_lists(
     scope: Scope, lists: list[Node]
 ) -> tuple[list[ColumnId], list[tuple[int, int]], tuple[tuple[Expression, ...], ...]]:
-    """VALUES rows brought to common types: (column ids, (type, typmod) of each, rows)."""
+    """Coerce VALUES rows to common types. Returns (column ids, (type, typmod) of each column, rows)."""
     rows = bind_rows(scope, lists)
     columns: list[list[Expression]] = []
     types: list[tuple[int, int]] = []
@@ -304,18 +304,18 @@ def bind_rows(scope: Scope, lists: list[Node]) -> list[list[Expression]]:
     return rows
 
 
-# ---------------------------------------------------------------- putting together
+# ---------------------------------------------------------------- assembly
 
 
 def finish(select: Select) -> Query:
-    """The relations of a bound SELECT."""
+    """Assemble the relation tree of a bound SELECT."""
     scope = select.scope
     regrouping = None
     if select.grouped:
         regrouping = _regroup(select)
         scope.has_srf = scope.has_srf and any(has_set(t.expression) for t in select.targets)
     relation: Relation = ONE_ROW if select.source is None else select.source.build()
-    if select.grouped and not (select.keys.expressions or scope.aggregates):  # its one group needs no rows
+    if select.grouped and not (select.keys.expressions or scope.aggregates):  # its single group needs no input
         relation = Filter(relation, Const(False, oids.BOOL))
     elif select.where is not None:
         relation = Filter(relation, select.where)
@@ -339,7 +339,7 @@ def _regroup(select: Select) -> Regrouping:
     scope = select.scope
     regrouping = Regrouping(scope, select.keys.expressions, select.sets)
     for target in select.targets:
-        _note_origin(scope, target)  # afterwards it is a column of the groups
+        _note_origin(scope, target)  # regrouping replaces the column reference
         target.written, target.expression = target.expression, regrouping.target(target)
     if select.having is not None:
         select.having = regrouping.apply(select.having)
@@ -355,7 +355,7 @@ def _regroup(select: Select) -> Regrouping:
 
 
 def _note_origin(scope: Scope, target: Target) -> None:
-    """Note the table's column that an entry of the select list is. Clients are told, and so is pg_rewrite."""
+    """Record the table column that a select list entry refers to. It is reported to clients and in pg_rewrite."""
     if isinstance(target.expression, ColumnRef):
         owned = scope.own.get(target.expression.column)
         if owned is not None:
@@ -378,7 +378,7 @@ def _top(select: Select, relation: Relation) -> Query:
     outputs = tuple((t.id, t.expression) for t in select.targets if t.id is not None)
     if select.locks is not None:
         outputs += select.locks.passed_through()
-    # Rows are made distinct before the sets that do not decide about it are expanded.
+    # Apply DISTINCT ON before expanding the set-returning functions that it does not depend on.
     later = tuple((column, value) for column, value in outputs if has_set(value)) if _sets_last(select) else ()
     kept = tuple(output for output in outputs if output not in later)
     if later:
@@ -406,7 +406,7 @@ def _top(select: Select, relation: Relation) -> Query:
 
 
 def _sets_last(select: Select) -> bool:
-    """Whether sets in the select list are expanded after DISTINCT ON: if there is an ORDER BY, and both name none."""
+    """Whether to expand set-returning functions after DISTINCT ON: if there is an ORDER BY, and neither uses one."""
     if not (select.distinct_on and select.sort and select.scope.has_srf):
         return False
     deciding = [*select.distinct_on, *(target for target, _ in select.sort)]
@@ -419,7 +419,7 @@ def _default_key(scope: Scope, target: Target) -> SortKey:
 
 
 def _over_output(key: SortKey, target: Target) -> SortKey:
-    """A key over the column that its expression has become, with the collation that it names."""
+    """Rebase a sort key on its expression's output column, keeping any explicit collation."""
     column, named = _output(target), key.expression
     return replace(key, expression=replace(named, arg=column) if isinstance(named, Collated) else column)
 

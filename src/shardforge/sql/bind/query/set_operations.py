@@ -1,4 +1,4 @@
-"""UNION, INTERSECT and EXCEPT.
+"""Binds UNION, INTERSECT and EXCEPT.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformSetOperationStmt, transformSetOperationTree).
 """
@@ -38,7 +38,7 @@ _OPS = {"SETOP_UNION": "union", "SETOP_INTERSECT": "intersect", "SETOP_EXCEPT": 
 
 
 class Branch:
-    """One side of a set operation: a SELECT that is not finished yet, or a relation that is."""
+    """One side of a set operation: either an unfinished SELECT, whose outputs can still be coerced, or a query."""
 
     def __init__(self, select: Select | None, query: Query | None) -> None:
         self.select = select
@@ -66,7 +66,7 @@ class Branch:
         return [None] * len(self.expressions())
 
     def coerce(self, scope: Scope, offset: int, target: int, word: str) -> None:
-        """Output column `offset` becomes `target`; literals are read as that type in place."""
+        """Coerce output column `offset` to `target`. An untyped literal is parsed directly as that type."""
         expression = self.expressions()[offset]
         if expression.type == target:
             return
@@ -173,7 +173,7 @@ def bind_set_operation(scope: Scope, node: Node) -> Query:
 
 
 def _sort(scope: Scope, items: list[Node], query: Query) -> tuple[SortKey, ...]:
-    """Keys over the result's columns, which only names and positions may mean."""
+    """Bind ORDER BY over the result columns, which it can reference only by name or position."""
     item = RelationItem(None, query.root)
     item.columns = [RangeColumn(o.name, o.type, o.typmod, item, 0, i, o.column) for i, o in enumerate(query.outputs, 1)]
     scope.namespace.append(Visible(None, item.columns, item, relation=False))

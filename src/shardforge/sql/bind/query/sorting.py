@@ -1,4 +1,4 @@
-"""Sort keys: operators of order, direction, and where NULLs go.
+"""Binds sort keys: the ordering operator, the direction and the position of NULLs.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (addTargetToSortList).
 """
@@ -20,7 +20,7 @@ from shardforge.sql.types.registry import is_row_type
 
 @lru_cache(maxsize=512)
 def _has(oid: int, operator: str) -> bool:
-    if oid in (oids.RECORD, oids.HSTORE) or is_row_type(oid):  # the btree class of hstore has #<# in place of <
+    if oid in (oids.RECORD, oids.HSTORE) or is_row_type(oid):  # hstore's btree class uses #<# instead of <
         return True
     if element_of(oid):
         return _has(element_of(oid), operator)
@@ -38,7 +38,7 @@ def _fields_have(scope: Scope, oid: int, operator: str) -> bool:
 
 
 def require_order(scope: Scope, oid: int, location: int | None, *, comparison: bool = False) -> None:
-    """42883 for a type without an order."""
+    """Raise 42883 if the type has no ordering."""
     if _has(oid, "<") and _fields_have(scope, oid, "<"):
         return
     if comparison:
@@ -56,7 +56,7 @@ def require_order(scope: Scope, oid: int, location: int | None, *, comparison: b
 
 
 def require_equality(scope: Scope, oid: int, location: int | None) -> None:
-    """42883 for a type without equality."""
+    """Raise 42883 if the type has no equality operator."""
     if oid in (oids.XID, oids.CID) or (_has(oid, "=") and _fields_have(scope, oid, "=")):
         return
     raise scope.shared.error(

@@ -1,4 +1,4 @@
-"""Select lists and the clauses that may refer to them by name or position: ORDER BY, GROUP BY, DISTINCT.
+"""Binds select lists, and resolves references to them by name or position in ORDER BY, GROUP BY and DISTINCT.
 
 Source: PostgreSQL 15, src/backend/parser/parse_target.c, parse_clause.c (findTargetlistEntrySQL92).
 """
@@ -21,7 +21,7 @@ from shardforge.sql.types import oids
 
 @dataclass(slots=True, eq=False)
 class Target:
-    """One entry of a select list; `junk` ones are only sorted or grouped by."""
+    """One entry of a select list. A `junk` entry is used only for sorting or grouping, and is not returned."""
 
     expression: Expression
     name: str
@@ -30,7 +30,7 @@ class Target:
     id: ColumnId | None = None
     origin: tuple[int, int] = (0, 0)
     key: int | None = None
-    """The offset of the GROUP BY key that it is, where it is a constant."""
+    """The offset of the GROUP BY key that belongs to this entry alone (see `Keys.add`)."""
     written: Expression | None = None
     """The expression before it was rewritten over the groups."""
 
@@ -71,7 +71,7 @@ def _expansion(scope: Scope, node: Node) -> Any:
 
 
 def resolve_unknown_targets(scope: Scope, targets: list[Target]) -> None:
-    """Output columns that nothing gave a type are text."""
+    """Coerce untyped output columns to text."""
     for target in targets:
         if target.expression.type == oids.UNKNOWN:
             target.expression = resolve_unknown(scope, target.expression, target.location)
@@ -81,7 +81,7 @@ _WORDS = {"order": "ORDER BY", "group": "GROUP BY", "distinct_on": "DISTINCT ON"
 
 
 def find_target(scope: Scope, node: Node, targets: list[Target], clause: str) -> Target:
-    """The entry that an ORDER BY, GROUP BY or DISTINCT ON item means; a junk one is added when there is none."""
+    """The entry that an ORDER BY, GROUP BY or DISTINCT ON item refers to. Adds a junk entry if there is none."""
     reference = node.get("ColumnRef")
     if reference is not None and len(reference["fields"]) == 1 and "String" in reference["fields"][0]:
         name = reference["fields"][0]["String"].get("sval", "")
@@ -117,7 +117,7 @@ def _named(scope: Scope, name: str, targets: list[Target], clause: str, location
 
 
 def check_group_target(scope: Scope, target: Target) -> None:
-    """42803 when a select-list entry named by GROUP BY holds an aggregate; 42P20 for a window function."""
+    """Raise 42803 if an entry that GROUP BY references has an aggregate, or 42P20 for a window function."""
     used = references(target.expression)
     if used & scope.aggregates.keys():
         raise scope.shared.error("aggregate functions are not allowed in GROUP BY", "42803", target.location)

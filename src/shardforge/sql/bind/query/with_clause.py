@@ -1,4 +1,4 @@
-"""WITH: plain, recursive and data-modifying queries.
+"""Binds WITH clauses, including recursive and data-modifying queries.
 
 Source: PostgreSQL 15, src/backend/parser/parse_cte.c.
 """
@@ -30,7 +30,7 @@ _CHANGES = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 
 
 def wrap_with(entries: list[CteEntry], body: Relation) -> Relation:
-    """`body` under the WITH queries that it needs: those used, and those that change data."""
+    """Wrap `body` in the WITH queries that must run: the referenced ones and the data-modifying ones."""
     ctes = tuple(
         entry.cte for entry in entries if entry.cte is not None and (entry.used or isinstance(entry.cte.query, Change))
     )
@@ -38,7 +38,7 @@ def wrap_with(entries: list[CteEntry], body: Relation) -> Relation:
 
 
 def bind_with(scope: Scope, node: Node) -> list[CteEntry]:
-    """The WITH queries, each after those that it needs."""
+    """Bind the WITH queries, and return them in dependency order."""
     items = [item["CommonTableExpr"] for item in node["ctes"]]
     recursive = bool(node.get("recursive"))
     seen: set[str] = set()
@@ -60,7 +60,7 @@ def bind_with(scope: Scope, node: Node) -> list[CteEntry]:
 
 
 def _by_need(scope: Scope, items: list[Node]) -> list[Node]:
-    """The queries of a WITH RECURSIVE, which may name those after them, so that each comes after what it names."""
+    """Sort the queries of a WITH RECURSIVE topologically, since they can have forward references."""
     waiting = {
         item["ctename"]: {
             other["ctename"] for other in items if other is not item and _mentions(item["ctequery"], other["ctename"])
@@ -81,7 +81,7 @@ def _by_need(scope: Scope, items: list[Node]) -> list[Node]:
 
 
 def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry]) -> CteEntry:
-    """Bind one WITH query. `before` gets its own WITH queries that both of its terms share."""
+    """Bind one WITH query. Nested WITH queries that both terms of a recursion share are appended to `before`."""
     name = node["ctename"]
     location = node.get("location", 0)
     if "search_clause" in node or "cycle_clause" in node:
@@ -152,12 +152,12 @@ def _bind_change(scope: Scope, node: Node, entry: CteEntry, kind: str) -> CteEnt
 
 
 def _mentions(node: Any, name: str) -> bool:
-    """Whether a FROM item inside means the WITH query of that name outside."""
+    """Whether a FROM item in `node` references the enclosing WITH query `name`."""
     return any(_references(node, name))
 
 
 def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, str]]:
-    """The FROM items that mean the WITH query of that name outside, each with what forbids a recursion there."""
+    """Yield each reference to the enclosing WITH query `name`, with the construct that forbids recursion there."""
     if isinstance(node, list):
         for item in node:
             yield from _references(item, name, within)
@@ -166,7 +166,7 @@ def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, 
     if "withClause" in node:
         own = [item["CommonTableExpr"] for item in node["withClause"]["ctes"]]
         at = next((n for n, item in enumerate(own) if item["ctename"] == name), None)
-        if at is not None:  # theirs hides it, without RECURSIVE from the next on
+        if at is not None:  # shadowed; without RECURSIVE, only after the inner query
             outside = [] if node["withClause"].get("recursive") else own[: at + 1]
             yield from _references([item["ctequery"] for item in outside], name, within)
             return
@@ -178,7 +178,7 @@ def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, 
 
 
 def _needs_all_rows(node: Node, key: str) -> str:
-    """The construct, if any, that would give other rows when this part of it came round by round."""
+    """The construct, if any, whose result would be wrong if this input arrived one iteration at a time."""
     if key == "subselect":
         return "a subquery"
     if key not in ("larg", "rarg"):
@@ -244,7 +244,7 @@ def _bind_recursive(scope: Scope, node: Node, entry: CteEntry, select: Node, bef
 
 
 def _bind_step(scope: Scope, entry: CteEntry, node: Node, base: Query) -> Query:
-    """The recursive term, its columns brought to the base's types."""
+    """Bind the recursive term, and coerce its columns to the types of the non-recursive term."""
     shared = scope.shared
     if node.get("op", "SETOP_NONE") != "SETOP_NONE" or "withClause" in node:
         branch = Branch(None, bind_query(Scope(shared, scope), node))

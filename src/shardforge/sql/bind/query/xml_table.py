@@ -1,4 +1,4 @@
-"""Binds XMLTABLE, an item of FROM that may use the columns of the items before it.
+"""Binds XMLTABLE, a FROM item that is implicitly LATERAL.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeTableFunc).
 """

@@ -1,6 +1,7 @@
-"""Binds SQL/JSON: the `constructors` and IS JSON, the `queries` by a path, and JSON_TABLE (`table`).
+"""Binds SQL/JSON: constructors and IS JSON (`constructors`), query functions (`queries`) and JSON_TABLE (`table`).
 
-They share the `clauses` FORMAT and RETURNING. `namesakes` lets a function of the user's keep one of these names, and
-`mutability` tells what an index may hold. The nodes are in `bind/tree/sqljson.py`.
+`clauses` binds the FORMAT and RETURNING clauses that they share. `namesakes` lets a user-defined function keep one of
+these names, and `mutability` determines what can be indexed. The node types are in `bind/tree/sqljson.py`.
+
 Source: PostgreSQL 18, section 9.16.
 """

@@ -1,4 +1,4 @@
-"""The values that go into SQL/JSON with their FORMAT, and the types that come out by RETURNING."""
+"""Binds the clauses shared by SQL/JSON functions: input values with FORMAT, PASSING, and RETURNING."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def is_serialized(oid: int) -> bool:
 
 
 def format_of(scope: Scope, node: Node, oid: int, *, is_input: bool) -> str:
-    """The words of a FORMAT clause on a value of this type; empty where there is none. Raises: 42804, 0A000."""
+    """Validate a FORMAT clause for this type, and return its text, or "" if absent. Raises: 42804, 0A000."""
     given, encoding = node["format_type"] == "JS_FORMAT_JSON", node["encoding"].removeprefix("JS_ENC_")
     location = node.get("location")
     if encoding == "DEFAULT":
@@ -62,7 +62,7 @@ def _with_format(scope: Scope, node: Node) -> tuple[Expression, str]:
 
 
 def _as_document(scope: Scope, value: Expression, words: str, target: int) -> Expression | None:
-    """A value as json or jsonb; None where no cast leads there."""
+    """Convert a value to json or jsonb. None if there is no such cast."""
     if value.type == target:
         return value
     source: Expression = Placeholder(value.type)
@@ -73,7 +73,7 @@ def _as_document(scope: Scope, value: Expression, words: str, target: int) -> Ex
 
 
 def bind_member(scope: Scope, node: Node) -> Expression:
-    """A value that becomes a part of an object or an array."""
+    """Bind a value that becomes a member of an object or an array."""
     value, words = _with_format(scope, node)
     if not words or value.type in DOCUMENTS:
         return value
@@ -85,7 +85,7 @@ def bind_member(scope: Scope, node: Node) -> Expression:
 
 
 def bind_document(scope: Scope, node: Node) -> Expression:
-    """The jsonb in which a path begins."""
+    """Bind the context item of a path, as jsonb."""
     value, words = _with_format(scope, node)
     made = _as_document(scope, value, words, oids.JSONB)
     if made is None:
@@ -94,7 +94,7 @@ def bind_document(scope: Scope, node: Node) -> Expression:
 
 
 def bind_variables(scope: Scope, node: Node) -> tuple[JsonVariable, ...]:
-    """The PASSING clause of a node. A text is a string, unless FORMAT JSON makes it a document."""
+    """Bind a node's PASSING clause. Text becomes a JSON string, unless FORMAT JSON marks it as a document."""
     variables = []
     for item in node.get("passing", []):
         value, words = _with_format(scope, item["JsonArgument"]["val"])
@@ -127,7 +127,7 @@ def returning(scope: Scope, node: Node, default: int) -> tuple[WrittenType, str]
 
 
 def returned(scope: Scope, document: Expression, target: WrittenType, words: str) -> JsonOutput:
-    """A document that has been constructed, as a value of the type of RETURNING. Raises: 42846."""
+    """Convert a constructed document to the RETURNING type. Raises: 42846."""
     source: Expression = Placeholder(document.type)
     if target.oid == oids.BYTEA:
         source = call_function(scope.shared, _CONVERT_TO, (IoCast(source, oids.TEXT), _UTF8))

@@ -20,20 +20,20 @@ from shardforge.sql.bind.tree.sqljson import JsonConstructor, JsonTest
 from shardforge.sql.types import oids
 
 _OF_QUERY: Final = "of_query"
-"""Marks the aggregate that stands for JSON_ARRAY of a query."""
+"""Marks the aggregate that implements JSON_ARRAY of a query."""
 
 
 def _pair(scope: Scope, node: Node) -> list[Expression]:
     key = bind(scope, node["key"])
     if isinstance(key, Param) and key.type == oids.UNKNOWN:
-        if scope.shared.env.kept_literals is not None:  # a literal key has no type, so no parameter can stand for it
+        if scope.shared.env.kept_literals is not None:  # a literal key is untyped, so it cannot be parameterized
             scope.shared.env.kept_literals.add(key.index)
         key = resolve_unknown(scope, key, location_of(node["key"]))
     return [key, bind_member(scope, node["value"])]
 
 
 def _constructed(scope: Scope, node: Node, args: Sequence[Expression], make: Callable[[int], Expression]) -> Expression:
-    """The document that `make` gives as json or jsonb, under the node's RETURNING."""
+    """Build a document as json or jsonb with `make`, and apply the node's RETURNING clause."""
     target, words = returning(scope, node, oids.JSONB if any(arg.type == oids.JSONB for arg in args) else oids.JSON)
     is_binary = target.oid == oids.JSONB and not target.domain and not words
     return returned(scope, make(oids.JSONB if is_binary else oids.JSON), target, words)
@@ -59,7 +59,7 @@ def _bind_array(scope: Scope, node: Node) -> Expression:
 
 
 def _aggregate(scope: Scope, node: Node, stem: str, args: list[Expression]) -> Expression:
-    """A call of the ordinary aggregate that has the node's options in its name."""
+    """Bind as a call of the ordinary aggregate whose name encodes the node's options."""
     call, location = node["constructor"], node["constructor"].get("location", 0)
     ending = stem + "_unique" * bool(node.get("unique")) + "_strict" * bool(node.get("absent_on_null"))
     arguments = Arguments(args, [location] * len(args))
@@ -67,7 +67,7 @@ def _aggregate(scope: Scope, node: Node, stem: str, args: list[Expression]) -> E
     def make(oid: int) -> Expression:
         name = ("pg_catalog", f"{type_name(scope, oid)}_{ending}")
         found = find_function(scope, name, arguments.types, arguments, location)
-        if found.row.proname == "json_object_agg":  # it has the errors of PostgreSQL 15
+        if found.row.proname == "json_object_agg":  # that name reports PostgreSQL 15's errors
             found = replace(found, row=found.row._replace(proname="json_objectagg"))
         return (bind_window_call if "over" in call else bind_aggregate)(scope, call, found, arguments, location)
 
@@ -88,7 +88,7 @@ def _bind_array_aggregate(scope: Scope, node: Node) -> Expression:
 
 @binds("JsonArrayQueryConstructor")
 def _bind_array_of_query(scope: Scope, node: Node) -> Expression:
-    """JSON_ARRAY(query) means `(SELECT JSON_ARRAYAGG(q.a) FROM (query) q(a))`, and is printed so."""
+    """Bind JSON_ARRAY(query) as `(SELECT JSON_ARRAYAGG(q.a) FROM (query) q(a))`. It is also printed that way."""
     names = [{"String": {"sval": name}} for name in ("q", "a")]
     aggregate = {
         "arg": {"raw_expr": {"ColumnRef": {"fields": names}}, "format": node["format"]},

@@ -1,4 +1,4 @@
-"""Whether a piece of SQL/JSON may answer otherwise under other settings. An index cannot hold such a one. PURE."""
+"""Detects SQL/JSON expressions whose result can depend on settings, and which therefore cannot be indexed. PURE."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _BY_SETTINGS: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVA
 
 
 def is_mutable(node: Any) -> bool:
-    """Whether a node of a bound tree is such a piece. The nodes below it are not looked at."""
+    """Whether a bound node's result can depend on settings. Its children are not examined."""
     match node:
         case JsonConstructor(args=args):
             return any(_has_mutable_text(arg.type) for arg in args)
@@ -35,9 +35,10 @@ def is_mutable(node: Any) -> bool:
 
 
 def check_indexable(expression: Expression) -> None:
-    """Raises: 0A000 for a query function whose result is converted by the settings or the catalog.
+    """Raises: 0A000 for a query function whose result conversion depends on settings or the catalog.
 
-    PostgreSQL takes it for immutable. Here an index entry is found by computing it again, so it would be left behind.
+    PostgreSQL treats it as immutable. ShardForge finds an index entry by recomputing its key, so a changed result would
+    leave a stale entry behind.
     """
     for node in walk.nodes(expression):
         if not isinstance(node, JsonQuery):
@@ -62,19 +63,19 @@ def _searched(query: JsonQuery) -> tuple[bool, bool]:
 
 
 def _has_mutable_text(oid: int) -> bool:
-    """Settings or the catalog decide the text of these types. Arrays, rows and ranges may hold such values."""
+    """Whether a type's text form can depend on settings or the catalog. That includes arrays, rows and ranges."""
     return oid in _BY_SETTINGS or category(oid) in "ACEPR" or type_by_oid(oid).name.startswith("reg")
 
 
 class _ZoneSearch:
-    """Looks for a step of a path that may use the session's time zone. `variables` has their types."""
+    """Searches a path for steps that might use the session's time zone. `variables` maps names to types."""
 
     def __init__(self, variables: Mapping[str, int]) -> None:
         self._variables = variables
         self.needs_zone = False
 
     def zones(self, node: PathNode, current: frozenset[bool]) -> frozenset[bool]:
-        """Whether the node's dates and times have a zone: all possible answers. `current` has those of `@`."""
+        """The possible values of "has a time zone" for the node's dates and times. `current` is the set for `@`."""
         yield_point()
         if node.kind == "@":
             return current

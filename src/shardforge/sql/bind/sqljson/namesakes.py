@@ -1,8 +1,8 @@
-"""Functions of users that have a name of SQL/JSON, as programs for PostgreSQL 15 may.
+"""Resolves calls of user-defined functions that are named like SQL/JSON functions, as PostgreSQL 15 allows.
 
-The parser reads `json_value(a, b)` as SQL/JSON. If such a call has none of its clauses, and the search path has a
-function of that name for so many arguments, then that function is meant. `parse/newer_keywords.py` reads the calls
-that are no SQL/JSON at all.
+The parser treats `json_value(a, b)` as SQL/JSON. If such a call has no SQL/JSON clauses, and the search path has a
+function with that name and argument count, then that function is called instead. `parse/newer_keywords.py` handles the
+calls that do not parse as SQL/JSON at all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _CLAUSES: Final = ("output", "passing", "on_empty", "on_error")
 
 
 def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
-    """Register the decorated function for the nodes of this kind that call no function of the user's."""
+    """Register the decorated handler for nodes of this kind, except those that call a user-defined function."""
 
     def register(handler: Handler) -> Handler:
         @binds(kind)
@@ -43,7 +43,7 @@ def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
 
 
 def _plain_arguments(kind: str, node: Node) -> list[Node] | None:
-    """The arguments of a node that is written as an ordinary call; None if it has a clause of SQL/JSON."""
+    """The arguments of a node that is written as an ordinary call; None if it has an SQL/JSON clause."""
     if kind == "JsonFuncExpr":
         values, rest = [node["context_item"]], [node["pathspec"]]
         is_plain = (node["wrapper"], node["quotes"]) == ("JSW_UNSPEC", "JS_QUOTES_UNSPEC")

@@ -24,7 +24,7 @@ _BEHAVIORS: Final = {
     "JSON_QUERY": ("NULL", "ERROR", "EMPTY ARRAY", "EMPTY OBJECT", "DEFAULT"),
     "JSON_EXISTS": ("FALSE", "ERROR", "TRUE", "UNKNOWN"),
 }
-"""What each function takes for ON EMPTY and ON ERROR. The first is the default."""
+"""The ON EMPTY and ON ERROR behaviors that each function accepts. The first is the default."""
 _CONSTANTS: Final = {"TRUE": Jsonb(True), "FALSE": Jsonb(False), "EMPTY ARRAY": Jsonb([]), "EMPTY OBJECT": Jsonb({})}
 _WRAPPERS: Final = {"JSW_CONDITIONAL": "CONDITIONAL", "JSW_UNCONDITIONAL": "UNCONDITIONAL"}
 _CASTS: Final = (tree.IoCast, tree.Relabel, tree.ArrayCast, tree.DomainCast, tree.FieldChecks, tree.Collated)
@@ -50,7 +50,7 @@ def bind_path(scope: Scope, node: Node) -> Expression:
 
 
 def bind_result(scope: Scope, node: Node, function: str, target: WrittenType, words: str) -> JsonResult:
-    """The clauses of a function or a column that shape its value. `words` are those of its FORMAT."""
+    """Bind the result clauses of a function or JSON_TABLE column. `words` is the text of its FORMAT clause."""
     shared, location = scope.shared, node.get("location", 0)
     if words and function == "JSON_VALUE":
         raise shared.error("cannot specify FORMAT JSON in RETURNING clause of JSON_VALUE()", "42601", location)
@@ -67,7 +67,7 @@ def bind_result(scope: Scope, node: Node, function: str, target: WrittenType, wo
 
 
 def behavior_words(scope: Scope, node: Node, field: str, allowed: tuple[str, ...]) -> str:
-    """What the node's ON EMPTY or ON ERROR says; the first of `allowed` if it has none. Raises: 42601."""
+    """The node's ON EMPTY or ON ERROR behavior, by default the first of `allowed`. Raises: 42601."""
     if field not in node:
         return allowed[0]
     words: str = node[field]["btype"].removeprefix("JSON_BEHAVIOR_").replace("_", " ")
@@ -90,7 +90,7 @@ def _behavior(scope: Scope, node: Node, field: str, function: str, target: Writt
     is_item = value.type == oids.JSONB or (value.type == oids.BOOL and target.oid != oids.INT4)
     if (is_item or (isinstance(value, Const) and value.value is None)) and value.type != (target.domain or target.oid):
         return JsonBehavior(words, value, True, target.oid)
-    context = ASSIGNMENT if category(target.oid) in ("S", "V") else EXPLICIT  # a text that is too long is not cut
+    context = ASSIGNMENT if category(target.oid) in ("S", "V") else EXPLICIT  # do not truncate overlong strings
     made = coerce_to_target(scope, value, target.oid, target.typmod, context, location)
     if made is None:
         ends = f"{type_name(scope, value.type)} to {type_name(scope, target.oid)}"
@@ -105,7 +105,7 @@ def _check_default(scope: Scope, value: Expression, location: int | None) -> Non
     core = value
     while isinstance(core, _CASTS):
         core = core.arg
-    # The literal of a composite type is bound as a row, and the plan cache makes parameters of literals.
+    # A composite literal is bound as a row, and the plan cache turns literals into parameters.
     is_literal = (isinstance(core, tree.RowExpr) and core.type != oids.RECORD) or (
         isinstance(core, tree.Param) and scope.shared.env.kept_literals is not None
     )

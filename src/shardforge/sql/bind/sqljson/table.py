@@ -1,4 +1,4 @@
-"""Binds JSON_TABLE, an item of FROM that may use the columns of the items before it."""
+"""Binds JSON_TABLE, a FROM item that is implicitly LATERAL."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def entries_of(node: Node) -> tuple[list[Node], list[Node]]:
 
 
 def _names(node: Node) -> Iterator[tuple[str, int]]:
-    """The names of a path and of all in it, with their locations."""
+    """The names of a path and of its columns and nested paths, with their locations."""
     if "name" in node["pathspec"]:
         yield node["pathspec"]["name"], node["pathspec"]["name_location"]
     columns, nested = entries_of(node)

@@ -1,12 +1,14 @@
-"""The bound tree: what a statement means, with every name resolved and every cast explicit.
+"""Defines the bound tree: a statement with every name resolved and every cast explicit.
 
-Expressions carry their type oid and typmod. Columns are named by `ColumnId`s, unique within a statement:
-each relational node says which columns it produces (`columns`), and an expression may use the columns of its
-node's inputs, or, in a lateral or correlated position, of an enclosing query (then the id is free in the inner
-tree and listed in the `outer` field of the node that crosses the boundary). Nothing here says how to execute.
+Expressions carry their type oid and typmod. Columns are identified by `ColumnId`s, which are unique within a statement.
+Each relational node lists the columns that it produces (`columns`). An expression can use the columns of its node's
+inputs. In a lateral or correlated position it can also use those of an enclosing query: the id is then free in the
+inner tree, and listed in the `outer` field of the node at the boundary. The tree does not specify how to execute.
 
-    expressions.py  values    relations.py  what yields rows    changes.py  what writes them
-    node.py  how their classes are made
+- `expressions.py`: scalar expressions
+- `relations.py`: nodes that produce rows
+- `changes.py`: nodes that write rows
+- `node.py`: the decorator that creates the node classes
 
 Source: PostgreSQL 15, src/include/nodes/primnodes.h for the expression kinds; chapter 10 for resolution.
 """

@@ -1,4 +1,4 @@
-"""The bound tree's changes: INSERT, UPDATE and DELETE, with what is stored, checked, indexed and returned."""
+"""Defines the bound tree's DML nodes, with the expressions that they store, check, index and return."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class RowTest:
 
 @tree_node
 class ConflictClause:
-    """ON CONFLICT. `arbiters` empty: any unique index. `assignments` None: DO NOTHING.
+    """ON CONFLICT. Empty `arbiters` means any unique index. `assignments` is None for DO NOTHING.
 
-    `existing` and `excluded` give the column ids that assignments and `where` use for the row in the table and
-    the row proposed: attnum -> column id.
+    `existing` and `excluded` map attnums to the column ids that `assignments` and `where` use for the existing row and
+    the proposed row.
     """
 
     arbiters: tuple[Index, ...]
@@ -38,28 +38,32 @@ class ConflictClause:
     existing: Mapping[int, ColumnId] = field(default_factory=dict)
     excluded: Mapping[int, ColumnId] = field(default_factory=dict)
     assumed: Mapping[int, tuple[tuple[Param, Const], ...]] = field(default_factory=dict)
-    """Index id -> what parameters have to be for it to be an arbiter: `WHERE kind = $1` names the index that is partial
-    by `kind = 'a'` when $1 is 'a'."""
+    """Index id -> the parameter values required for it to be an arbiter.
+
+    For example, `WHERE kind = $1` matches a partial index on `kind = 'a'` only if $1 is 'a'.
+    """
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
-    """Those of `assignments`, as for `Insert`."""
+    """As for `Insert`, but for `assignments`."""
     visible: tuple[RowTest, ...] = ()
-    """The tests that the statement may see the row in the table, over `existing`."""
+    """Tests that the existing row is visible to the statement, over `existing`."""
     met: tuple[RowTest, ...] = ()
-    """The tests that it may update that row."""
+    """Tests that the statement is allowed to update the existing row."""
     updated: tuple[RowTest, ...] = ()
-    """The tests of the row that DO UPDATE makes, over the statement's `row`."""
+    """Tests of the row that DO UPDATE produces, over the statement's `row`."""
     replaced: Mapping[int, ColumnId] = field(default_factory=dict)
-    """The ids under which RETURNING reads the row that DO UPDATE has replaced; empty if it does not."""
+    """The column ids of the replaced row for RETURNING. Empty if RETURNING does not read it."""
 
 
 @tree_node
 class Insert:
-    """INSERT: `source` yields `source_columns`, one for each of `targets` (attnums), already cast.
+    """INSERT. `source` yields `source_columns`, one for each attnum in `targets`, already cast.
 
-    `defaults` holds an expression for each column not in `targets` that has one (generated ones are in `generated`,
-    over `row` ids). RETURNING is over `row`: attnum -> column id of the stored row.
-    In a MERGE, further `source_columns` bring what RETURNING reads of the source.
-    A COPY with the option DEFAULT has `defaults` for its `targets` too.
+    `defaults` has an expression for each column outside `targets` that has a default. Generated columns are in
+    `generated`, over the ids in `row`. `row` maps attnums to the column ids of the stored row, which RETURNING also
+    uses.
+
+    In a MERGE, extra `source_columns` carry the source values that RETURNING reads. A COPY with the DEFAULT option also
+    has `defaults` for its `targets`.
     """
 
     table: Table
@@ -80,20 +84,22 @@ class Insert:
     check_options: tuple[RowTest, ...] = ()
     """WITH CHECK OPTION of the views that it writes through, over `row`."""
     condition: Expression | None = None
-    """COPY's WHERE: rows for which it does not hold are left out. Over `row`."""
+    """COPY's WHERE condition, over `row`. Rows that fail it are skipped."""
     tests: tuple[RowTest, ...] = ()
     """The tests of each new row, over `row`."""
     fills: bool = False
-    """Whether it fills the table that was made of its query. An outer join may then give NULL in any domain."""
+    """Whether it populates a table created from its query. An outer join can then store NULL in any domain."""
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
-    """By attnum, the parts of a new value that have their domains already (`expressions/domain_nulls.py`)."""
+    """By attnum, the parts of a new value that already have their domains (`expressions/domain_nulls.py`)."""
 
 
 @tree_node
 class Update:
-    """UPDATE: `source` yields the rows to change: `key` (attnum 0), `old` (attnum -> column id, all stored columns),
-    and whatever FROM brings; `assignments` are over those. A row met twice is changed once, unless it is a view's,
-    which has no `key`."""
+    """UPDATE. `source` yields the rows to change, and `assignments` are expressions over its columns.
+
+    Those columns are `key` (attnum 0), `old` (attnum -> column id, for all stored columns) and the columns from FROM. A
+    row that the source yields twice is updated once, except for a view's rows, which have no `key`.
+    """
 
     table: Table
     source: Relation
@@ -112,7 +118,7 @@ class Update:
     tests: tuple[RowTest, ...] = ()
     """The tests of each changed row, over `row`."""
     met: tuple[RowTest, ...] = ()
-    """MERGE's tests of each row as it was, over `old`."""
+    """MERGE's tests of each row before the update, over `old`."""
     implied: frozenset[int] = frozenset()
     """The columns of `assignments` that only a trigger sets."""
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
@@ -121,8 +127,10 @@ class Update:
 
 @tree_node
 class Delete:
-    """DELETE: `source` yields `key` and `row` (attnum -> column id, all stored columns), and what USING brings.
-    Rows of a view have no `key`."""
+    """DELETE. `source` yields `key`, `row` (attnum -> column id, for all stored columns) and the columns from USING.
+
+    A view's rows have no `key`.
+    """
 
     table: Table
     source: Relation
@@ -138,8 +146,11 @@ class Delete:
 
 @tree_node
 class Merge:
-    """MERGE: `merged` yields the source's rows beside those of the table that they match, with the place of the WHEN
-    clause that takes the row in `which`. Each change reads those that are its own."""
+    """MERGE. `merged` yields the source rows joined with their matching target rows.
+
+    Its column `which` holds the position of the WHEN clause that applies to the row. Each of `changes` reads only the
+    rows for its own clause.
+    """
 
     table: Table
     merged: Cte
@@ -147,14 +158,17 @@ class Merge:
     key: ColumnId
     which: ColumnId
     places: tuple[int, ...]
-    """The place of each change's clause."""
+    """The position of the WHEN clause of each of `changes`."""
     changing: tuple[int, ...]
-    """The places of the clauses that update or delete."""
+    """The positions of the clauses that update or delete."""
     returning: tuple[OutputColumn, ...] | None = None
-    """Each change gives such columns."""
+    """The output columns, which each of `changes` returns in the same shape."""
 
 
 Change = Insert | Update | Delete | Merge
 BoundStatement = Query | Change
-"""A statement with data; a With of data-modifying CTEs is a Query whose root is a With. Sequences are reached by
-functions (nextval), not by nodes."""
+"""A bound query or DML statement.
+
+With data-modifying CTEs, a SELECT is a Query whose root is a With. Sequences are accessed through functions (nextval),
+not through nodes.
+"""

@@ -1,4 +1,4 @@
-"""The bound tree's expressions: values over columns, parameters and subqueries, each with its type oid and typmod.
+"""Defines the bound tree's expression nodes. Each has a type oid and a typmod.
 
 Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 """
@@ -22,7 +22,7 @@ ColumnId = NewType("ColumnId", int)
 
 @tree_node
 class Const:
-    """A value known now."""
+    """A constant value."""
 
     value: Any
     type: int
@@ -37,7 +37,7 @@ class Param:
     type: int
     typmod: int = -1
     expected: int = 0
-    """About the value of a literal LIMIT, or the length of an array that was a list; 0 for any other parameter."""
+    """For a parameterized literal, the approximate LIMIT value or list length; 0 for any other parameter."""
 
 
 @tree_node
@@ -65,24 +65,27 @@ class Call(KeepsFacts):
     volatile: str = "i"
     strict: bool = field(default=True, compare=False)
     name: str = field(default="", compare=False)
-    """Both follow from `proc`."""
+    """`strict` and `name` are both derived from `proc`."""
     columns: tuple[tuple[str, int, int], ...] = ()
     """The column definition list of a function returning record: (name, type, typmod)."""
     spread: bool = False
     """Whether the last argument is an array that holds the arguments of a VARIADIC "any" function."""
     variadic: bool = False
-    """Whether the last argument is the array of a VARIADIC parameter, in a function of the database's own."""
+    """Whether the last argument is the array for a VARIADIC parameter of a user-defined function."""
     collation: str = ""
-    """The collation of texts in the body of a user-defined function: the arguments', unless that is the default."""
+    """The collation of strings in a user-defined function's body: that of the arguments, unless it is the default."""
     variant: int = field(default=0, compare=False)
-    """The function that runs instead, for the version that the database reports. An index's expression is bound
-    without a database, and still has to equal a query's."""
+    """The function to run instead, for the reported PostgreSQL version.
+
+    It is excluded from equality, because an index expression is bound without a database and must still equal a
+    query's.
+    """
     effects: int | None = field(default=None, compare=False)
-    """The summary of a user's function (`bind/effects.py`). None: only its declaration is known."""
+    """The effects of a user-defined function (`bind/effects.py`), or None if only its declaration is known."""
     domain: int = field(default=0, compare=False)
-    """The domain that the polymorphic types of a user's function stand for. It follows from the arguments."""
+    """The domain that a user-defined function's polymorphic types resolve to. It is derived from the arguments."""
     column_domains: tuple[int, ...] = ()
-    """The domain of each of `columns`, if a user's function has to check any."""
+    """The domain of each of `columns`, if a user-defined function has to check any."""
 
 
 @tree_node
@@ -123,10 +126,11 @@ class Placeholder:
 
 @tree_node
 class ListedRows:
-    """The rows of a long VALUES, as the function of a FunctionScan. `cells` gives a `parse.long_values.Cells`.
+    """The rows of a long VALUES list, as the function of a FunctionScan.
 
-    Each cell names one of `forms`, an expression over `Placeholder` of the cell's value. Where the form is `indirect`,
-    the cell has the index of the parameter with that value. There are about `count` rows.
+    `cells` evaluates to a `parse.long_values.Cells`. Each cell refers to one of `forms`, an expression over a
+    `Placeholder` for the cell's value. If the form is `indirect`, the cell holds the index of the parameter that has
+    the value. `count` is the approximate number of rows.
     """
 
     cells: Const | Param
@@ -140,7 +144,7 @@ class ListedRows:
 
 @tree_node
 class LengthCoercion:
-    """apply_typmod: varchar(n), numeric(p, s), timestamp(p) ... `explicit` truncates where a store would fail."""
+    """Applies a typmod, as in varchar(n) or numeric(p, s). If `explicit`, it truncates where assignment would fail."""
 
     arg: Expression
     type: int
@@ -150,7 +154,7 @@ class LengthCoercion:
 
 @tree_node
 class XmlValue:
-    """An SQL/XML constructor such as XMLELEMENT. `named` are attributes, or elements of XMLFOREST, by `names`."""
+    """An SQL/XML constructor such as XMLELEMENT. `names` and `named` are its attributes or XMLFOREST elements."""
 
     kind: str
     name: str
@@ -163,7 +167,7 @@ class XmlValue:
 
 @tree_node
 class XmlColumn:
-    """A column of XMLTABLE. `read` makes its value of a `Placeholder` of text. FOR ORDINALITY has no `path`."""
+    """A column of XMLTABLE. `read` converts a text `Placeholder` to its value. FOR ORDINALITY has no `path`."""
 
     name: str
     path: Expression | None
@@ -189,7 +193,7 @@ class XmlTable:
 
 @tree_node
 class RowFact:
-    """A system column, `ctid` or `xmin`, of a row at hand, whose stored columns are the arguments."""
+    """The system column `ctid` or `xmin` of a row that was not scanned, computed from its stored columns (`args`)."""
 
     fact: str
     table: Table
@@ -200,14 +204,14 @@ class RowFact:
 
 @tree_node
 class DomainCast:
-    """A value that must fulfil a domain's rules. `checks`: (constraint, condition over `Placeholder` of the value)."""
+    """A cast to a domain. `checks` holds (constraint name, condition over a `Placeholder` for the value)."""
 
     arg: Expression
     domain: int
     schema: str
     name: str
     shown: str
-    """The name as messages have it."""
+    """The domain's name as displayed in messages."""
     not_null: bool
     checks: tuple[tuple[str, Expression], ...]
     type: int
@@ -229,19 +233,19 @@ class FieldChecks:
 
 @tree_node
 class Collated:
-    """COLLATE, while a statement is bound: `bind/expressions/collation.py` puts what follows from it in its place."""
+    """A COLLATE clause. It exists only during binding: `bind/expressions/collation.py` applies and removes it."""
 
     arg: Expression
     collation: str
     type: int
     typmod: int = -1
     explicit: bool = True
-    """False for the collation of a variable or a virtual column, which no clause of the statement names."""
+    """False for the implicit collation of a variable or a virtual column."""
 
 
 @tree_node
 class CollationKey:
-    """A value whose usual order is that of `arg` in an order of texts (`types.collation.values`)."""
+    """The sort key of `arg`: a value whose native order matches a collation order (`types.collation.values`)."""
 
     arg: Expression
     order: str
@@ -252,7 +256,7 @@ class CollationKey:
 
 
 def keyed(value: Expression, order: Order) -> Expression:
-    """What stands for a value where it is compared in an order: its key, or itself in the order of bytes."""
+    """The expression to compare for `value` under `order`: its sort key, or the value itself if bytewise."""
     if not order:
         return value
     fields = () if isinstance(order, str) else order
@@ -261,7 +265,7 @@ def keyed(value: Expression, order: Order) -> Expression:
 
 @tree_node
 class CollatedCall:
-    """An immutable function whose result depends on an order. It is no `Call`, so no index takes it for one."""
+    """An immutable function call that depends on a collation. It is not a `Call`, so no index can match it as one."""
 
     name: str
     args: tuple[Expression, ...]
@@ -324,7 +328,7 @@ class Case(KeepsFacts):
     type: int
     typmod: int = -1
     subject: Expression | None = None
-    """What every condition of the simple form begins with, where it matters that this is evaluated only once."""
+    """The operand of a simple CASE, which every condition starts with. Set only if it must be evaluated just once."""
 
 
 @tree_node
@@ -338,7 +342,7 @@ class Coalesce(KeepsFacts):
 
 @tree_node
 class MinMax:
-    """GREATEST or LEAST, NULLs ignored, by the type's order, or that of a language."""
+    """GREATEST or LEAST, ignoring NULLs. It compares by `order` if set, otherwise by the type's order."""
 
     greatest: bool
     args: tuple[Expression, ...]
@@ -349,7 +353,7 @@ class MinMax:
 
 @tree_node
 class NullIf:
-    """NULLIF by the equality function `proc`; yields `left`, as it is compared."""
+    """NULLIF by the equality function `proc`. It returns `left` as coerced for the comparison."""
 
     proc: int
     left: Expression
@@ -377,7 +381,7 @@ class RowExpr:
     type: int = 2249
     typmod: int = -1
     whole: bool = False
-    """Whether it stands for all columns of a FROM item, as `t.*` does."""
+    """Whether it is a whole-row reference to a FROM item, such as `t.*`."""
 
 
 @tree_node
@@ -445,10 +449,12 @@ class RowCompare(KeepsFacts):
 class Subquery(KeepsFacts):
     """A subquery in an expression.
 
-    kind 'scalar' | 'exists' | 'array' | 'any' | 'all' | 'row'. For any/all/row `test` is the comparison, over
+    `kind` is 'scalar', 'exists', 'array', 'any', 'all' or 'row'. For any, all and row, `test` is the comparison, over
     `ColumnRef`s of the subquery's output columns and of the enclosing query. `outer` lists the enclosing columns that
-    the query uses (empty: run once a statement). Kind 'row' is `(a, b) = (SELECT ...)`: `test` over the one row, NULL
-    when there is none, 21000 when there are several.
+    the query uses. If it is empty, the query runs once per statement.
+
+    Kind 'row' is `(a, b) = (SELECT ...)`. It evaluates `test` over the single row, returns NULL if there is no row, and
+    raises 21000 if there are several.
     """
 
     kind: str
@@ -475,9 +481,9 @@ class AggregateCall:
     """Ordered-set aggregates: the arguments before WITHIN GROUP."""
     typmod: int = -1
     order: Order = ""
-    """The order of texts by which min and max pick."""
+    """The collation order that min and max use."""
     orders: tuple[Order, ...] = ()
-    """The order in which DISTINCT compares each argument; none if all have that of bytes."""
+    """The order in which DISTINCT compares each argument. Empty if all are bytewise."""
 
 
 @tree_node

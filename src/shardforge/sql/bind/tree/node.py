@@ -1,7 +1,7 @@
-"""The classes of the nodes of bound trees and plans.
+"""Defines the decorators and base classes for the nodes of bound trees and plans.
 
-A node never changes once it is made. The type checker enforces that, and the interpreter does not, because a frozen
-dataclass takes several times as long to make.
+Nodes are immutable. Only the type checker enforces that, because a frozen dataclass takes several times as long to
+construct.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ def tree_node[T](kind: type[T]) -> type[T]:
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
 def plan_node[T](kind: type[T]) -> type[T]:
-    """Make such a dataclass whose fields are given by name."""
+    """Like `tree_node`, but with keyword-only fields."""
     return dataclass(slots=True, unsafe_hash=True, kw_only=True)(kind)
 
 
 class KeepsFacts:
-    """An expression that keeps what `walk` has found out about it. That is no field, so a changed copy lacks it."""
+    """An expression that caches what `walk` computed about it. The cache is not a field, so `replace` drops it."""
 
     __slots__ = ("facts",)
 
     facts: tuple[frozenset[ColumnId], bool]
-    """The columns that it refers to, and whether it is volatile. It is unset until somebody asks."""
+    """The columns that it references, and whether it is volatile. Unset until first needed."""
 
 
 class KeepsNodes:
-    """A part of a statement that keeps the result of its first walk, because every rule looks through it."""
+    """A node that caches the result of its first walk, because every planner rule traverses it."""
 
     __slots__ = ("below",)
 
     below: list[Any]
-    """The nodes under it. It is not among them, as that would make a cycle. It is unset until somebody asks."""
+    """Its descendants. The node itself is excluded, to avoid a reference cycle. Unset until first needed."""

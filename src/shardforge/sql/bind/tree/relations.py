@@ -1,4 +1,4 @@
-"""The bound tree's relations: what yields rows, from scans to whole queries. Each says which columns it produces."""
+"""Defines the bound tree's relational nodes, from scans to whole queries. Each lists the columns it produces."""
 
 from __future__ import annotations
 
@@ -17,28 +17,27 @@ if TYPE_CHECKING:
 
 @tree_node
 class Scan:
-    """Rows of a stored table. `columns` maps each column id to the table's column id (attnum); only those used.
+    """A scan of a stored table. `columns` pairs the id of each used column with its attnum in the table.
 
-    System columns: attnum 0 stands for the encoded primary row key (bytes), -6 for tableoid. `lock` asks for a row lock
-    on each row that the whole query keeps.
+    Among the system columns, attnum 0 is the encoded primary row key (bytes), and -6 is tableoid.
     """
 
     table: Table
     alias: str
     columns: tuple[tuple[ColumnId, int], ...]
     within: tuple[Within, ...] = ()
-    """The bound at each level, for a partition that is read as a part of its table."""
+    """The partition bound at each level, for a partition that is read through its parent."""
     part: bool = False
-    """Whether the table is read as a partition or descendant of the one that is named."""
+    """Whether the table is read as a partition or descendant of the named table."""
     passed: frozenset[ColumnId] | None = None
-    """The columns that are used above its own conditions, once the planner knows them."""
+    """The columns that are needed above the scan's own conditions. Set by the planner."""
     spread: int = 0
-    """Not 0 if it stands for the partitions of its table, which replace it in a plan (`plan/partition_scans.py`)."""
+    """Nonzero if the planner will expand it into scans of the table's partitions (`plan/partition_scans.py`)."""
 
 
 @tree_node
 class Within:
-    """The partition `name` of a partitioned table, whose key is these columns of the scan (0: an expression)."""
+    """States that a scan is within partition `name` of `map`. `attnums` is the partition key (0 for an expression)."""
 
     map: PartitionMap
     name: int
@@ -47,9 +46,9 @@ class Within:
 
 @tree_node
 class VirtualScan:
-    """Rows of a catalog table: `relation` is its qualified name, `table` makes its rows.
+    """A scan of a catalog table. `relation` is its qualified name, and `table` generates its rows.
 
-    Columns are by position, from 0; -6 stands for tableoid.
+    Columns are addressed by zero-based position, and -6 is tableoid.
     """
 
     relation: str
@@ -96,18 +95,18 @@ class Filter(KeepsNodes):
 
 @tree_node
 class AllowedRows:
-    """The rows that row security or a barrier view lets through. No function from above sees any others."""
+    """A security barrier over the rows that row security or a barrier view allows. Functions above see no others."""
 
     input: Relation
     number: int = 0
     """Identifies the barrier in a plan. The planner assigns it."""
     compared: frozenset[ColumnId] = frozenset()
-    """The columns below it that conditions from above have reached."""
+    """The columns below the barrier that conditions from above were pushed down to."""
 
 
 @tree_node
 class Project(KeepsNodes):
-    """Computes `outputs`; passes nothing else on."""
+    """Computes `outputs`, and drops all other input columns."""
 
     input: Relation
     outputs: tuple[tuple[ColumnId, Expression], ...]
@@ -115,7 +114,7 @@ class Project(KeepsNodes):
 
 @tree_node
 class ProjectSet:
-    """A select list with set-returning functions, run in lockstep, NULL-padded. Passes nothing else on."""
+    """A projection with set-returning functions, which run in lockstep and are padded with NULLs."""
 
     input: Relation
     outputs: tuple[tuple[ColumnId, Expression], ...]
@@ -148,7 +147,7 @@ class Aggregate:
     sets: tuple[tuple[int, ...], ...] | None = None
     grouping: tuple[tuple[ColumnId, tuple[int, ...]], ...] = ()
     determined: int = 0
-    """The number of last keys that GROUP BY does not name. A primary key determines them, and they may lack `=`."""
+    """The number of trailing keys that GROUP BY does not list. They depend on a primary key, and might lack `=`."""
 
 
 @tree_node
@@ -230,7 +229,7 @@ class SetOperation:
     columns: tuple[ColumnId, ...]
     types: tuple[int, ...]
     orders: tuple[Order, ...] = ()
-    """For each column, the order whose keys tell which values are equal; none if the bytes of all do."""
+    """For each column, the order whose sort keys define equality. Empty if all are bytewise."""
 
 
 @tree_node
@@ -245,7 +244,7 @@ class Cte:
     types: tuple[int, ...] = ()
     step_columns: tuple[ColumnId, ...] = ()
     materialized: bool = False
-    """AS MATERIALIZED: must not be merged into its user."""
+    """AS MATERIALIZED: it must not be inlined."""
     orders: tuple[Order, ...] = ()
     """As `SetOperation.orders`, for a recursive UNION."""
 
@@ -305,15 +304,15 @@ class OutputColumn:
     collation: str | None = ""
     """The column's collation; None when its sources have different ones."""
     field_collations: tuple[str, ...] = ()
-    """The collation of each field of a row; none if all have that of their type."""
+    """The collation of each field of a row. Empty if all fields have their type's collation."""
     domain: int = 0
-    """Known only where a definition or a routine asks for it, collations matter, or a view has domains."""
+    """Set only if a definition or routine needs it, if collations matter, or if a view has domains."""
     is_checked: bool = False
-    """Whether its values have passed the rules of that domain, so that a NULL among them passes again."""
+    """Whether its values have passed the domain's constraints, so that its NULLs are exempt from a recheck."""
 
     @property
     def checked_domain(self) -> int:
-        """The domain whose rules its values have passed; 0 for none."""
+        """The domain whose constraints its values have passed; 0 for none."""
         return self.domain if self.is_checked else 0
 
 

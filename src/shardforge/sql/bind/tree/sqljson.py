@@ -1,6 +1,7 @@
-"""The bound tree's expressions of SQL/JSON, and their parts.
+"""Defines the bound tree's SQL/JSON nodes.
 
-Clauses are kept in SQL's own words, because definitions and messages show them.
+Clauses are stored as their SQL keywords, because printed definitions and messages display them.
+
 Source: PostgreSQL 18, section 9.16.
 """
 
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 @tree_node
 class JsonInput:
-    """A value that is read as a document, by a `conversion` over `Placeholder`. `format` is its FORMAT clause."""
+    """A value converted to a document by `conversion`, an expression over `Placeholder`. `format` is its FORMAT."""
 
     arg: Expression
     conversion: Expression
@@ -28,7 +29,7 @@ class JsonInput:
 
 @tree_node
 class JsonOutput:
-    """The RETURNING of a constructor or an aggregate: its document, after a `conversion` over `Placeholder`."""
+    """The RETURNING clause of a constructor or aggregate. `conversion` converts the document, a `Placeholder`."""
 
     arg: Expression
     conversion: Expression
@@ -40,7 +41,7 @@ class JsonOutput:
 
 @tree_node
 class JsonConstructor:
-    """JSON_ARRAY, or JSON_OBJECT with keys and values in turn. It is json or jsonb, and stands in a `JsonOutput`."""
+    """JSON_ARRAY, or JSON_OBJECT with alternating keys and values. It is json or jsonb, inside a `JsonOutput`."""
 
     args: tuple[Expression, ...]
     is_object: bool
@@ -85,9 +86,9 @@ class JsonBehavior:
 
 @tree_node
 class JsonResult:
-    """The rules by which the items of a path become one value. `function` is JSON_VALUE, JSON_QUERY or JSON_EXISTS.
+    """The rules that convert a path's items to one value. `function` is JSON_VALUE, JSON_QUERY or JSON_EXISTS.
 
-    `wrapper` is CONDITIONAL, UNCONDITIONAL or empty. `checks` applies the rules of domains to a `Placeholder`.
+    `wrapper` is CONDITIONAL, UNCONDITIONAL or empty. `checks` applies domain constraints to a `Placeholder`.
     """
 
     function: str
@@ -116,7 +117,7 @@ class JsonQuery:
 
 @tree_node
 class JsonColumn:
-    """A column of JSON_TABLE. One FOR ORDINALITY has neither a path nor a result."""
+    """A column of JSON_TABLE. A FOR ORDINALITY column has neither `path` nor `result`."""
 
     name: str
     path: Expression | None
@@ -142,7 +143,7 @@ class JsonRows:
 
 @tree_node
 class JsonTable:
-    """JSON_TABLE, as the function of a FunctionScan. A path of rows that fails has no rows, unless it `raises`."""
+    """JSON_TABLE, as the function of a FunctionScan. A failing row path yields no rows, unless `raises` is set."""
 
     document: Expression
     variables: tuple[JsonVariable, ...]
@@ -154,4 +155,4 @@ class JsonTable:
 
 JsonExpression = JsonInput | JsonOutput | JsonConstructor | JsonTest | JsonQuery | JsonTable
 JSON_PARTS: Final = (JsonVariable, JsonBehavior, JsonResult, JsonColumn, JsonRows)
-"""The nodes that hold expressions and are none themselves."""
+"""The nodes that contain expressions but are not expressions themselves."""
