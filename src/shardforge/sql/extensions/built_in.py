@@ -1,4 +1,7 @@
-"""The extensions that every node has. Their types and functions are rows of `pgdata`, and a script makes the rest."""
+"""Defines the extensions that every node has.
+
+Their types and functions are rows of `pgdata`, and a script creates any other objects.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,11 @@ from shardforge.sql.extensions.control import Control
 from shardforge.sql.extensions.package import Package, Script
 
 PLPGSQL: Final = "plpgsql"
-"""Every database has this one, without a descriptor."""
+"""Every database has this extension, without a descriptor."""
 PLPGSQL_OID: Final = 13559
 PLPGSQL_VERSION: Final = "1.0"
 _FORMER_VERSIONS: Final = {"vector": "0.5.1"}
-"""Scripts and dumps may still name the versions of earlier releases. A database always has the newest objects."""
+"""Versions from earlier releases, which scripts and dumps can still name. A database always gets the newest objects."""
 _SCRIPTS: Final = {
     "earthdistance": """
         CREATE DOMAIN @extschema@.earth AS @extschema:cube@.cube

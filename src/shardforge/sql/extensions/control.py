@@ -1,6 +1,6 @@
-"""The control file of an extension. PURE.
+"""Parses the control file of an extension. PURE.
 
-Source: PostgreSQL 15, sections 20.1.2 and 38.17.1; `no_relocate` is of PostgreSQL 16.
+Source: PostgreSQL 15, sections 20.1.2 and 38.17.1; `no_relocate` is from PostgreSQL 16.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _NAMES: Final = re.compile(rf"\s*+(?:(?:{_NAME})\s*+(?:,\s*+(?:{_NAME})\s*+)*)?"
 
 
 class Control(NamedTuple):
-    """The parameters of a control file, under their own names."""
+    """The parameters of a control file. The fields have the parameters' names."""
 
     default_version: str | None = None
     directory: str = ""
@@ -38,7 +38,7 @@ class Control(NamedTuple):
 
 
 def parse_control(text: str, file: str, primary: Control | None = None) -> Control:
-    """Read a control file. A secondary one changes the `primary`. Raises: 42601, 22023, 42704, 0A000."""
+    """Parse a control file. A secondary one overrides values in `primary`. Raises: 42601, 22023, 42704, 0A000."""
     given: dict[str, Any] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if (match := _LINE.fullmatch(line)) is None:
@@ -82,7 +82,7 @@ def _value(name: str, text: str) -> object:
 
 
 def _subfolder(text: str) -> str:
-    """PostgreSQL starts one level higher, so its `extension` is the folder itself."""
+    """Validate `directory`. PostgreSQL resolves it from the parent folder, so `extension` means this folder."""
     path = PurePosixPath(text)
     if path.is_absolute() or ".." in path.parts:
         raise QueryError('parameter "directory" must name a folder inside sql.extension_directory', "22023")

@@ -1,6 +1,6 @@
-"""The extensions that a node can install: the built-in ones, and those in its `sql.extension_directory`.
+"""Finds the extensions that a node can install: the built-in ones, and those in its `sql.extension_directory`.
 
-Invariant: only a file that a listing of the folder has shown is opened, so no text of a client chooses a path.
+Invariant: only files that appear in a listing of the folder are opened, so client input never determines a path.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from shardforge.storage.side_files import read_side_file
 
 _SUBJECT: Final = "sql.extension_directory"
 _RESERVED: Final = EVERY | {pgdata.NEWER, built_in.PLPGSQL}
-"""These names stand for built-in objects, whatever files have them."""
+"""Names reserved for built-in objects. Files with these names are ignored."""
 
 
 class Folder:
-    """Reads the files on a thread. It keeps nothing, so a new file counts at once."""
+    """Reads the extension files on a thread. Nothing is cached, so a new file takes effect immediately."""
 
     def __init__(self, config: Config) -> None:
         self._path = config.sql.extension_directory
 
     async def packages(self) -> list[Package]:
-        """All extensions. Raises: the error of a wrong control file."""
+        """All available extensions. Raises the error of any invalid control file."""
         files = await self._listing()
         return [*built_in.packages().values(), *[await self._package(name, files) for name in _names(files)]]
 
     async def package(self, name: str) -> Package:
-        """One extension. Raises: 22023 for a wrong name, 0A000 if it is not here."""
+        """The extension with this name. Raises: 22023 for an invalid name, 0A000 if it is not available."""
         check_name(name)
         if name in built_in.packages():
             return built_in.packages()[name]
@@ -79,7 +79,7 @@ class Folder:
 
 
 def _files_in(folder: Path) -> list[str]:
-    """A missing folder is empty, because nodes without the files may share their configuration with the others."""
+    """List a folder. A missing one is empty, because nodes with and without the files can share a configuration."""
     paths = folder.iterdir() if folder.exists() else ()
     return sorted(path.name for path in paths if path.name.isprintable() and path.is_file())
 

@@ -1,7 +1,8 @@
-"""The members of installed extensions, and how they follow the changes of a catalog. PURE.
+"""Tracks the member objects of installed extensions as the catalog changes. PURE.
 
-An extension lists the oids of its members. The views and domains of a built-in one name it instead, because nodes of
-every release read that form. Objects with fixed oids are not stored, and `pgdata` knows whose they are.
+An extension lists the oids of its members. The views and domains of a built-in extension instead name their extension,
+because nodes of every release can read that form. Objects with fixed oids are not stored, and `pgdata` maps them to
+their extension.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def extension_with(catalog: CatalogSnapshot, member: Member) -> Extension | None
 
 
 def is_temporary(catalog: CatalogSnapshot, member: Member) -> bool:
-    """Whether an object ends with its session."""
+    """Whether an object is temporary."""
     if isinstance(member, Cast):
         return False
     schema = member if isinstance(member, Schema) else catalog.schema_by_id(member.schema_id)
@@ -89,17 +90,17 @@ def is_temporary(catalog: CatalogSnapshot, member: Member) -> bool:
 
 
 def marked(descriptor: Descriptor | None, built_in: Extension) -> Descriptor | None:
-    """What a built-in extension's script has made, as its member."""
+    """Mark an object that a built-in extension's script created as its member."""
     return replace(descriptor, extension=built_in.name) if isinstance(descriptor, View | Domain) else descriptor
 
 
 def names_any(extension: Extension, oids: set[int]) -> bool:
-    """Whether an extension has one of these objects, or has granted something on it."""
+    """Whether an extension has one of these objects as a member, or has initial privileges on it."""
     return not (oids.isdisjoint(extension.members) and oids.isdisjoint(map(attrgetter("oid"), extension.privileges)))
 
 
 def without(extension: Extension, oids: set[int]) -> Extension:
-    """The extension without all that it knows of some objects."""
+    """A copy of the extension without any references to these objects."""
     return replace(
         extension,
         members=tuple(oid for oid in extension.members if oid not in oids),
@@ -109,14 +110,14 @@ def without(extension: Extension, oids: set[int]) -> Extension:
 
 
 def with_member(extension: Extension, member: Member) -> Extension:
-    """The extension with an existing object, whose present privileges become its initial ones."""
+    """Add an existing object to the extension. Its current privileges become its initial privileges."""
     return _with_grants(replace(extension, members=(*extension.members, oid_of(member))), None, member)
 
 
 def after_step(
     catalog: CatalogSnapshot, extension: Extension, old: Descriptor | None, new: Descriptor | None
 ) -> Extension:
-    """The extension after its script has made or changed an object."""
+    """Update the extension after its script has created or changed an object."""
     known = objects_in(old)
     if made := [oid for oid, one in objects_in(new).items() if oid not in known and not _is_internal(catalog, one)]:
         return replace(extension, members=(*extension.members, *made))
@@ -126,7 +127,7 @@ def after_step(
 
 
 def _is_internal(catalog: CatalogSnapshot, member: Member) -> bool:
-    """Whether the system has made a table for itself, as it does for the first large object."""
+    """Whether a table was created implicitly by the system, as for the first large object."""
     return isinstance(member, Table) and catalog.qualified_name(member)[0] in SYSTEM_SCHEMAS
 
 
@@ -141,6 +142,6 @@ def _with_grants(extension: Extension, old: Member | None, new: Member) -> Exten
 
 
 def _access_lists(member: Member | None) -> dict[int, tuple[Grant, ...]]:
-    """The lists of an object by their columns; 0 is the object itself."""
+    """An object's ACLs by column number, where 0 is the object itself."""
     own = {0: member.acl} if isinstance(member, _Granted) and member.acl is not None else {}
     return own | member.column_acls if isinstance(member, Table | View) else own

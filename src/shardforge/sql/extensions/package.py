@@ -1,4 +1,4 @@
-"""An extension that can be installed: its versions, and the scripts that lead to each. PURE.
+"""Describes an installable extension: its versions, and the scripts that install or update to each. PURE.
 
 Source: PostgreSQL 15, sections 38.17.4 and 38.17.5.
 """
@@ -12,11 +12,11 @@ from shardforge.errors import QueryError
 from shardforge.sql.extensions.control import Control
 
 Script = tuple[str, ...]
-"""The versions in the name of a script. With one it installs, and with two it updates."""
+"""The versions in a script's file name: one for an install script, two for an update script."""
 
 
 def check_name(name: str, *, of_version: bool = False) -> None:
-    """Raises: 22023 unless the name of an extension or a version can be a part of a file's name."""
+    """Raises: 22023 unless an extension or version name is valid as part of a file name."""
     faults = {
         "be empty": not name,
         'contain "--"': "--" in name,
@@ -39,7 +39,7 @@ class Package:
         self._secondary = secondary
         self._installable: set[str] = set()
         self.versions: dict[str, list[str]] = {}
-        """Every version, with those to which one script updates it."""
+        """Maps every version to the versions that a single script updates it to."""
         for first, *later in sorted(scripts):
             self.versions.setdefault(first, []).extend(later)
             if later:
@@ -48,7 +48,7 @@ class Package:
                 self._installable.add(first)
 
     def control_of(self, version: str) -> Control:
-        """The parameters that hold for one version."""
+        """The control parameters for one version."""
         return self._secondary.get(version, self.control)
 
     def file_of(self, script: Script) -> str:
@@ -56,7 +56,7 @@ class Package:
         return "--".join((self.name, *script)) + ".sql"
 
     def paths_from(self, start: str) -> dict[str, tuple[str, ...]]:
-        """The shortest way to each version that updates reach. In a tie, the lesser name is the step before."""
+        """The shortest update path to each reachable version. Ties go to the predecessor with the smaller name."""
         paths: dict[str, tuple[str, ...]] = {start: (start,)}
         level = [start]
         while level:
@@ -71,7 +71,7 @@ class Package:
         return paths
 
     def installations(self) -> dict[str, list[Script]]:
-        """The fewest scripts that install each version. In a tie, they begin with the greater name."""
+        """The shortest script sequence that installs each version. Ties go to the start with the greater name."""
         found: dict[str, list[Script]] = {}
         for start in sorted(self._installable):
             for version, path in self.paths_from(start).items():

@@ -1,8 +1,8 @@
-"""SQL text to parse trees, by PostgreSQL's own parser (libpg_query).
+"""Parses SQL text with PostgreSQL's own parser (libpg_query).
 
-`parse` splits a script into statements, each with libpg_query's JSON tree as plain dictionaries. Nothing is
-resolved here: names, types and functions are the binder's work. Locations in a tree are byte offsets into the
-statement's own text. `checked` refuses a statement with a clause that nothing would read.
+`parse` splits a script into statements, each with libpg_query's JSON tree as plain dictionaries. Names, types and
+functions are resolved later, by the binder. Locations in a tree are byte offsets into the statement's own text.
+`checked` rejects a statement that has a clause which the rest of the system would ignore.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.sql.parse.statements import (
     range_vars,
 )
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 __all__ = [
     "Literal",

@@ -1,4 +1,4 @@
-r"""Texts from clients that turned standard_conforming_strings off: there, a backslash escapes in every string.
+r"""Rewrites SQL for sessions with standard_conforming_strings off, where a backslash escapes in every string.
 
 SELECT 'it\'s', 'a', "b\"  ->  SELECT E'it\'s', 'a', "b\"
 """
@@ -10,7 +10,7 @@ from shardforge.sql.parse.lexemes import lexemes
 
 
 def with_escapes(text: str) -> str:
-    """The text as a parser reads it to which only E'' strings have escapes. Raises: 0A000 for a U&'' string."""
+    """Rewrite strings that contain backslashes as E'' strings. Raises: 0A000 for a U&'' string."""
     if "\\" not in text and "&'" not in text:
         return text
     pieces: list[str] = []

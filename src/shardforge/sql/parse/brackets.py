@@ -1,9 +1,10 @@
-"""Brackets for a parse tree that becomes text: libpg_query's deparser leaves out some that the meaning needs.
+"""Adds parentheses to a parse tree before it is deparsed, because libpg_query's deparser omits some needed ones.
 
-A tree holds no brackets, so each operand that binds no tighter than the operator around it gets a pair. The levels are
-those of PostgreSQL's grammar. The pair is an `A_Indirection` without subscripts: it is written as `( ... )`, and the
-parser reads that as what stands inside.
-Source: PostgreSQL 15, src/backend/parser/gram.y (the precedences at its head, a_expr, b_expr, c_expr).
+A parse tree has no parentheses, so they are added around each operand that binds no tighter than its operator. The
+precedence levels are those of PostgreSQL's grammar. A pair of parentheses is represented by an `A_Indirection` without
+subscripts: it deparses as `( ... )`, which parses back to the inner expression.
+
+Source: PostgreSQL 15, src/backend/parser/gram.y (the precedence declarations, a_expr, b_expr, c_expr).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ _PATTERNS: Final = ("AEXPR_LIKE", "AEXPR_ILIKE", "AEXPR_SIMILAR")
 _QUANTIFIED: Final = ("AEXPR_OP_ANY", "AEXPR_OP_ALL")
 _BOOLEAN: Final = {"OR_EXPR": _OR, "AND_EXPR": _AND, "NOT_EXPR": _NOT}
 _SUBSCRIPTED: Final = frozenset({"ColumnRef", "ParamRef"})
-"""The nodes that a subscript may follow without brackets. A scalar subquery brings its own."""
+"""The nodes that can be subscripted without parentheses. A scalar subquery has its own."""
 _BRACKETED_BY_DEPARSER: Final = frozenset({"A_Indirection", "FuncCall", "A_Expr", "TypeCast", "RowExpr"})
-"""The nodes that the deparser itself brackets before a subscript, even when no subscript follows."""
+"""The nodes that the deparser itself parenthesizes inside an `A_Indirection`, even one without subscripts."""
 
 
 def with_brackets(node: Any) -> Any:
-    """The tree with brackets wherever its text needs them."""
+    """A copy of the tree with parentheses wherever its text needs them."""
     if isinstance(node, list):
         return [with_brackets(item) for item in node]
     if not isinstance(node, dict):
@@ -52,12 +53,12 @@ def _pair(node: Node) -> Node:
 
 
 def _above(node: Node, level: int) -> Node:
-    """The operand, in brackets unless it binds tighter than `level`."""
+    """The operand, parenthesized unless it binds tighter than `level`."""
     return node if _level(node) > level else _pair(node)
 
 
 def _term(node: Node) -> Node:
-    """The operand, in brackets unless it may stand where the grammar wants a b_expr, which has no AND, IN or IS."""
+    """The operand, parenthesized unless it is valid as a b_expr, which excludes AND, IN and IS."""
     return _above(node, _COLLATE)
 
 
@@ -113,7 +114,7 @@ def _operator(inner: Node) -> None:
     if kind == "AEXPR_NULLIF":
         return
     if "lexpr" in inner:
-        # Operators of one level group to the left, if they group at all.
+        # Operators are left-associative, if they are associative at all.
         groups = kind == "AEXPR_OP" and level >= _OPERATOR
         inner["lexpr"] = _above(inner["lexpr"], level - 1 if groups else level)
     right = inner["rexpr"]
@@ -139,7 +140,7 @@ def _argument(level: int, field: str = "arg") -> Any:
 
 
 def _cast(inner: Node) -> None:
-    # A cast groups to the left, and a constant's type may stand before it.
+    # Casts are left-associative, and a constant's type can be printed before it.
     inner["arg"] = _above(inner["arg"], _SIGN)
 
 
@@ -176,8 +177,8 @@ def _xml(inner: Node) -> None:
     if inner["op"] == "IS_DOCUMENT":
         args[0] = _above(args[0], _IS)
     elif inner["op"] == "IS_XMLROOT" and "A_Const" not in args[1]:
-        # The deparser takes any version for a constant, and writes NO VALUE unless the place of its `isnull` has a
-        # zero. A cast has its location there.
+        # The deparser treats any version node as a constant, and writes NO VALUE unless the memory at the offset of
+        # `isnull` is zero. A cast node has its location at that offset.
         text = {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": "text"}}], "typemod": -1}
         cast = args[1].get("TypeCast") or {"arg": _above(args[1], _SIGN), "typeName": text}
         args[1] = {"TypeCast": {**cast, "location": 0}}

@@ -1,10 +1,10 @@
-"""No clause is accepted and ignored: a statement is refused if its tree has a field that nothing would read.
+"""Rejects a statement whose parse tree has a field that no code reads, so that no clause is silently ignored.
 
-The parser knows more SQL than is supported, and each release of it knows more still. It leaves out the fields that have
-their default, so whatever a tree has must stand in `fields` or in `without_effect`.
+The parser accepts more SQL than ShardForge supports, and each release of it accepts more. It omits fields that have
+their default value, so every field in a tree must be listed in `fields` or `without_effect`.
 
-A statement is checked when it is about to be prepared, and not when it is parsed, because a routine may have a branch
-that is never taken. Stored views, defaults and the like were checked as part of the statement that made them.
+A statement is checked when it is prepared rather than when it is parsed, because a routine can have a branch that is
+never taken. Stored views, defaults and the like were checked as part of the statement that created them.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from shardforge.sql.parse.statements import Node, Statement, char_position
 from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
 
 type Shape = dict[str, str | frozenset[str]]
-"""For each field of a kind of node: the values that it may have, the kind of node in it, `_ANY` or `_UNSEEN`."""
+"""For each field of a node type: its allowed values, the node type that it holds, `_ANY` or `_UNSEEN`."""
 _ANY: Final = ""
-"""Any value will do. Nodes in it come under their names."""
+"""Any value is allowed. Nodes in the field are wrapped with their type names, and are checked recursively."""
 _UNSEEN: Final = "?"
-"""It does not matter what is in the field."""
+"""The field's contents are not checked."""
 
 _WORDS: Final = {
     "CONSTR_FOREIGN.fk_with_period": "PERIOD in a foreign key",
@@ -38,7 +38,7 @@ _WORDS: Final = {
     "JsonSerializeExpr": "JSON_SERIALIZE",
     "XmlSerialize.indent": "INDENT in XMLSERIALIZE",
 }
-"""What users call the nodes and fields that are refused."""
+"""User-facing names of the unsupported nodes and fields."""
 
 
 def _shape(name: str) -> Shape:
@@ -64,9 +64,9 @@ SHAPES: Final = _shapes()
 
 
 def checked(statement: Statement) -> Statement:
-    """The statement, if all of its clauses are obeyed or need not be. Raises: 0A000.
+    """Return the statement if each of its clauses is implemented or safe to ignore. Raises: 0A000.
 
-    A kind of statement that is not supported at all is refused by name when it is run.
+    An entirely unsupported statement type is rejected by name when it is executed.
     """
     waiting: list[tuple[str, Any]] = [part for part in statement.node.items() if part[0] in SHAPES]
     while waiting:

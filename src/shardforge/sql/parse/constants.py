@@ -1,12 +1,15 @@
-"""Statement texts without their literals, so that texts that differ only in those are recognised as alike.
+"""Extracts the literals from a statement's text, so that statements that differ only in literals share a template.
 
     SELECT a FROM t WHERE b = 7 AND c = 'x'  ->  SELECT a FROM t WHERE b = <int4> AND c = <string>,  (7, 'x')
 
-One regular expression splits a text into literals and what stands between them; nothing is parsed. Invariant: two texts
-of one template have the same tokens at the same places, except that literals of one kind have other values, so
-PostgreSQL's grammar makes the same tree of both. What is not plain is left alone, with the whole text: dollar quotes,
-parameters, B'' X'' U&'', E'' with other escapes than that of a backslash, strings in several parts, nested comments,
-numbers with letters in them.
+One regular expression splits the text into literals and the text between them, without parsing. Invariant: two texts
+with the same template have the same token sequence, apart from the values of literals of the same kind. PostgreSQL's
+grammar therefore builds the same tree for both.
+
+A text gets no template if it contains anything unusual: dollar quotes, parameters, B'', X'' or U&'' strings, E''
+strings with escapes other than an escaped backslash, multi-part strings, nested comments, or numbers that contain
+letters.
+
 Source: PostgreSQL 17, src/backend/parser/scan.l (the scanner of libpg_query).
 """
 
@@ -18,16 +21,16 @@ from functools import lru_cache
 from typing import Final
 
 INT4, INT8, NUMERIC, STRING = "\0i", "\0l", "\0n", "\0s"
-"""Kinds of literals, as they stand in a template. NUL is in no text that the parser accepts."""
+"""The placeholders for each kind of literal in a template. The parser accepts no text that contains NUL."""
 
 TEXT_SIZE_MAX: Final = 65_536
 LITERALS_MAX: Final = 500
-"""A statement with more literals gets a shared plan only when its template comes again. A list counts as two."""
+"""A statement with more literals gets a shared plan only if its template recurs. A list counts as two."""
 VALUES_MAX: Final = 4_000
-"""The most literals of a text that shares a plan. They are read without a pause."""
+"""Maximum number of literals in a text that shares a plan. They are extracted without a yield point."""
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 _NEGATED_DIFFERENTLY = (_INT4_MAX + 1, _INT8_MAX + 1)
-"""Integers that have a smaller type behind a minus sign."""
+"""Integers that fit a smaller type when negated."""
 
 _SPACE = r"[ \t\n\r\f\v]"
 _LETTER = r"A-Za-z_\x80-\U0010ffff"
@@ -57,7 +60,7 @@ _BLANKS: Final = " \t\n\r\f\v"
 _COMMENT_MAX: Final = 2000
 _first_comments = re.compile(rf"(?:(?:--[^\n\r\0]*+[\n\r]|/\*(?:[^*/\0]++|\*(?!/)|/(?!\*))*\*/){_SPACE}*+)+")
 _last_comment = re.compile(r"/\*(?:[^*\n\r\0-]++|-(?!-))*\*/")
-"""With a line break or `--` in it, such an end could begin in a string or another comment, and hold SQL."""
+"""Excludes line breaks and `--`: with those, the match could start inside a string or comment, and contain SQL."""
 _nothing = re.compile(rf"(?:{_SPACE}|;|--[^\n\r\0]*+|/\*[^*/\0]*+\*/)*")
 
 Value = int | str
@@ -72,7 +75,7 @@ class Literal:
 
 
 def trimmed(text: str) -> str:
-    """A statement without the blanks and comments around it, and without its semicolon."""
+    """Strip the whitespace and comments around a statement, and its trailing semicolon."""
     text = text.strip(_BLANKS).removesuffix(";")
     if text.startswith(("--", "/*")):
         first = _first_comments.match(text, 0, _COMMENT_MAX)
@@ -84,14 +87,14 @@ def trimmed(text: str) -> str:
 
 
 def is_empty(text: str) -> bool:
-    """Whether a short text plainly has no statement. The parser may find that others have none either."""
+    """Whether a short text obviously has no statement. The parser can find other texts to be empty too."""
     return len(text) <= _COMMENT_MAX and _nothing.fullmatch(text) is not None
 
 
 def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
-    """A template and the literals' values: integers, the text of other numbers, strings unquoted.
+    """Split a text into a template and literal values: integers, other numbers as text, and unquoted strings.
 
-    None when there is no literal to extract, or the text is not plain.
+    Returns None if there is no literal to extract, or if the text contains anything unusual.
     """
     if len(text) > TEXT_SIZE_MAX:
         return None
@@ -123,9 +126,10 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
 
 
 def _plain_head(text: str) -> str:
-    """The text before its first WHERE, if that is long, has no literal, and ends between two tokens. Else nothing.
+    """The text before the first WHERE, if it is long, has no literal, and ends at a token boundary; else "".
 
-    An ORM names every column of its tables there. So most of its text is the same each time, and is read only once.
+    An ORM lists every column of its tables there. Most of the text is then identical each time, and is scanned only
+    once.
     """
     end = text.find("WHERE ")
     if not _HEAD_MIN <= end <= _HEAD_MAX or text[end - 1] not in _BLANKS:
@@ -136,7 +140,7 @@ def _plain_head(text: str) -> str:
 
 @lru_cache(maxsize=512)
 def _is_plain(head: str) -> bool:
-    return "--" not in head and _between.fullmatch(head) is not None  # such a comment may go on behind the head
+    return "--" not in head and _between.fullmatch(head) is not None  # a line comment can extend past the head
 
 
 def _number(number: str) -> tuple[str, Value] | None:
@@ -167,7 +171,7 @@ def literals(text: str) -> list[Literal]:
 
 
 def filled(template: str, values: tuple[Value, ...]) -> str:
-    """A text that has this template and these values."""
+    """Substitute the values into a template. This is the inverse of `lift`."""
     pieces = re.split(r"(\0.)", template)
     for place, value in zip(range(1, len(pieces), 2), values, strict=True):
         pieces[place] = "'" + str(value).replace("'", "''") + "'" if pieces[place] == STRING else str(value)

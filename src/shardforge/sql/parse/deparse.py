@@ -1,7 +1,7 @@
-"""Parse trees back to SQL text, by libpg_query's deparser: for stored defaults, checks and view queries.
+"""Converts parse trees back to SQL with libpg_query's deparser, for stored defaults, checks and view queries.
 
-Only DDL comes here, so the protobuf library is loaded when it first does. The text is equivalent to what was
-parsed, not equal to it.
+Only DDL needs this, so the protobuf library is loaded on first use. The output is equivalent to the original text, but
+not identical.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ def _messages() -> Any:
 
 @cache
 def _fields(message: Any) -> dict[str, Any]:
-    """The fields of a kind of message, by the names that a parse tree has."""
+    """The fields of a message type, by their names in a parse tree."""
     return {name: field for field in message.fields for name in (field.name, field.json_name)}
 
 
 def _encoded(message: Any, node: Node) -> bytes:
-    """A node in protobuf's form. The library writes a tree in one call, and looks at 250 fields in each node."""
+    """Encode a node as protobuf. The library's encoder cannot yield, and examines 250 fields for each node."""
     yield_point()
     fields, parts = _fields(message), []
     for name, value in node.items():

@@ -1,13 +1,14 @@
-"""The fields of the parse tree that are obeyed. A statement with any other is refused (`clauses`). PURE.
+"""Lists the parse tree fields that are implemented. `clauses` rejects a statement with any other field. PURE.
 
-To support a clause, write the code that reads its field, and add the field here. A test runs statements over trees
-that note each access, and compares that with this table.
+To support a clause, write the code that reads its field, and add the field here. A test runs statements over trees that
+record each access, and compares the accesses with this table. The syntax of an entry:
 
-    name            a value, a node under its name, or a list of such nodes
-    name:Type       a node that comes without its name
-    name=A_(B|C)    one of A_B and A_C. An enum without such a list goes to a table that refuses what it lacks
+    name            a value, a node wrapped with its type name, or a list of such nodes
+    name:Type       an unwrapped node of this type
+    name=A_(B|C)    either A_B or A_C. An enum without such a list is looked up in a table that rejects unknown values
 
-A constraint goes by its kind, because each kind has fields of its own.
+Constraints are listed by kind, because each kind has its own fields.
+
 Source: libpg_query 18, pg_query.proto.
 """
 
@@ -311,4 +312,4 @@ IMPLIED: Final = {
     "TypeName": "typemod",
     "VariableSetStmt": "jumble_args",
 }
-"""Fields that need no reader: they follow from the others, say what is so anyway, or tell only how it was written."""
+"""Fields that need no reader: they are derived from others, restate the default, or only record the syntax used."""

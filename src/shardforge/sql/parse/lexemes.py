@@ -1,7 +1,9 @@
-"""The words, constants and comments of a text, as PostgreSQL's scanner divides it. PURE.
+"""Splits a text into tokens (lexemes) as PostgreSQL's scanner does. PURE.
 
-Whoever looks at SQL without the parser finds them here, so that all agree on where a comment or a string ends.
-Any text is taken, also one that is no SQL. Source: PostgreSQL 15, chapter 4.1 (lexical structure).
+All code that inspects SQL without the parser uses this module, so that it agrees on where a comment or string ends. Any
+text is accepted, even invalid SQL.
+
+Source: PostgreSQL 15, chapter 4.1 (lexical structure).
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from shardforge.scheduler.yielding import yield_point
 _LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
 _LINE_COMMENT: Final = r"--[^\n\r]*+"
 _GOES_ON: Final = rf"'(?>(?:[ \t\f\v]|{_LINE_COMMENT})*)[\n\r](?>(?:[ \t\n\r\f\v]|{_LINE_COMMENT})*)'"
-"""What stands between two parts of a string. It has a line break, and no comment of the form `/* */`."""
+"""The separator between two parts of a string. It must contain a line break, and no `/* */` comment."""
 _PLAIN: Final = rf"'(?>(?:[^']++|''|{_GOES_ON})*)"
 _ESCAPED: Final = rf"'(?>(?:[^'\\]++|\\.?|''|{_GOES_ON})*)"
 _BLANKS: Final = r"[ \t\n\r\f\v]*+"
@@ -52,7 +54,9 @@ _COMMENT_IN_GAP: Final = re.compile(_LINE_COMMENT)
 
 
 class Lexeme(NamedTuple):
-    """`kind` is comment, string, quoted (a name), dollars (a string between them), parameter, word, number or sign."""
+    """A token. `kind` is comment, string, quoted (identifier), dollars (dollar-quoted), parameter, word, number or
+    sign.
+    """
 
     kind: str
     start: int
@@ -62,14 +66,14 @@ class Lexeme(NamedTuple):
 
 
 def lexemes(text: str, start: int = 0, *, backslashes_escape: bool = False) -> Iterator[Lexeme]:
-    """Yield all of a text but its blanks. A string in several parts is one lexeme."""
+    """Yield every lexeme of a text, skipping whitespace. A multi-part string is one lexeme."""
     return _matches(_WITH_BACKSLASHES if backslashes_escape else _STANDARD, text, start)
 
 
 def punctuation(text: str, start: int, *, backslashes_escape: bool) -> Iterator[Lexeme]:
     """Yield at least the semicolons, backslashes, unclosed lexemes and the parentheses around any of these.
 
-    Most other lexemes are skipped, many times faster than `lexemes` finds them.
+    Most other lexemes are skipped, which is many times faster than `lexemes`.
     """
     return _matches(_beyond_values(_ESCAPED if backslashes_escape else _PLAIN), text, start)
 
@@ -83,7 +87,7 @@ def _beyond_values(unmarked_string: str) -> re.Pattern[str]:
 
 
 def opening_of(text: str, unclosed: Lexeme) -> str:
-    """A text that leaves the scanner in the same state as this lexeme, in which a line has ended."""
+    """A prefix that puts the scanner in the state that it had when a line ended inside this lexeme."""
     start = unclosed.start
     if unclosed.kind == "comment":
         return "/* " * sum(1 if mark == "/*" else -1 for mark in _COMMENT_MARK.findall(text, start))
@@ -93,7 +97,7 @@ def opening_of(text: str, unclosed: Lexeme) -> str:
 
 
 def constants_and_comments(text: str) -> Iterator[Lexeme]:
-    """Yield only these lexemes. The others are skipped several times faster than `lexemes` finds them."""
+    """Yield only constants and comments. Skipping the rest is several times faster than `lexemes`."""
     return (one for one in _matches(_BEYOND_NAMES, text) if one.kind in ("comment", "string", "dollars", "number"))
 
 
@@ -113,7 +117,7 @@ def _matches(pattern: re.Pattern[str], text: str, at: int = 0) -> Iterator[Lexem
 
 
 def _end_of_comment(text: str, at: int) -> int:
-    """The offset behind the comment that is open at `at`. It lies beyond the text if the comment is never closed."""
+    """The end offset of the comment that is open at `at`. It is past the end of the text if the comment is unclosed."""
     depth = 1
     for mark in _COMMENT_MARK.finditer(text, at):
         yield_point()
@@ -124,7 +128,7 @@ def _end_of_comment(text: str, at: int) -> int:
 
 
 def words(text: str) -> list[str]:
-    """The text of each lexeme that is no comment. Unquoted words are in small letters."""
+    """The text of each lexeme except comments. Unquoted words are lowercased."""
     return [
         ascii_lower(text[start:end]) if kind == "word" else text[start:end]
         for kind, start, end, _ in lexemes(text)
@@ -133,9 +137,9 @@ def words(text: str) -> list[str]:
 
 
 def without_comments(text: str) -> str:
-    """The text with a blank for each byte of its comments, so that all else keeps its offset in UTF-8.
+    """Replace each byte of a comment by a space, so that everything else keeps its UTF-8 offset.
 
-    A comment that is an error stays: one that is never closed, and a `/* */` between two strings.
+    A comment that is a syntax error is kept: one that is unclosed, or a `/* */` between two strings.
     """
     if "--" not in text and "/*" not in text:
         return text
@@ -148,7 +152,7 @@ def without_comments(text: str) -> str:
 
 
 def _comments(text: str) -> Iterator[tuple[int, int]]:
-    """The start and the end of each comment that stands for blanks."""
+    """The start and end of each comment that can be replaced by spaces."""
     waiting: list[tuple[int, int]] = []
     before = ""
     for kind, start, end, is_closed in lexemes(text):

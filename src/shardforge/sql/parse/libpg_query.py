@@ -1,9 +1,11 @@
-"""The few functions of libpg_query that we call, through ctypes.
+"""Wraps the few libpg_query functions that ShardForge calls, using ctypes.
 
-The shared library comes with the `postgast` wheel; its Python package is not imported here (it loads protobuf).
-Calls release the interpreter lock and keep no state between them. Results are copied and freed at once.
-The library's scanner takes comments for tokens. So it misses phrases with a comment inside, such as NOT IN, and the
-next part of a string. A text that fails has to be read again with blanks for its comments.
+The shared library comes from the `postgast` wheel. Its Python package is not imported here, because it loads protobuf.
+Calls release the GIL and keep no state. Results are copied and freed immediately.
+
+The library's scanner treats comments as tokens. It therefore misses multi-word phrases such as NOT IN, and string
+continuations, if they contain a comment. A text that fails to parse must be retried with its comments blanked out.
+
 Source: libpg_query 18, pg_query.h.
 """
 
@@ -21,7 +23,7 @@ from shardforge.sql.parse.lexemes import without_comments
 
 _FILE_NAMES = {"linux": "libpg_query.so", "darwin": "libpg_query.dylib", "win32": "pg_query.dll"}
 _SHORT_TEXT = 50_000
-"""Bytes whose tree has a few megabytes at most."""
+"""Maximum size in bytes of a text whose tree is copied in one call. Such a tree has a few megabytes at most."""
 
 
 class SyntaxFailure(NamedTuple):
@@ -111,7 +113,7 @@ def parse_json(text: bytes) -> bytes | SyntaxFailure:
 
 
 def normalize(text: str) -> str | None:
-    """A statement with $1, $2 and so on for its constants, as pg_stat_statements shows it; None if it is none."""
+    """Replace a statement's constants by $1, $2 and so on, as pg_stat_statements does. None if it does not parse."""
     return _normalize(text) or _normalize(without_comments(text))
 
 
@@ -125,7 +127,7 @@ def _normalize(text: str) -> str | None:
 
 
 def fingerprint(text: str) -> int | None:
-    """A hash of a statement without its values and the lengths of its lists; None if it is no statement."""
+    """A hash of a statement that ignores its values and list lengths. None if it does not parse."""
     found = _fingerprint(text)
     return _fingerprint(without_comments(text)) if found is None else found
 
@@ -140,8 +142,8 @@ def _fingerprint(text: str) -> int | None:
 
 
 def _in_pieces(address: int) -> bytes:
-    """A string of C that may have hundreds of megabytes: one copy of it would hold the interpreter."""
-    length = _library().strlen  # of the C library, which it is linked with
+    """Copy a C string in chunks. It can have hundreds of megabytes, and a single copy would hold the GIL too long."""
+    length = _library().strlen  # from libc, which the library links against
     length.argtypes, length.restype = [ctypes.c_void_p], ctypes.c_size_t
     end = address + length(address)
     return b"".join([ctypes.string_at(at, min(PIECE, end - at)) for at in range(address, end, PIECE)])

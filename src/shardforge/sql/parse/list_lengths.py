@@ -1,10 +1,10 @@
-"""Takes the lengths of the lists of IN and ANY out of a template, so that longer and shorter ones share a plan. PURE.
+"""Normalizes the lengths of IN and ANY lists in a template, so that lists of different lengths share a plan. PURE.
 
-    gathered:  id IN (4, 7, 9, 12, 20)  ->  id IN (4, 20), and all five values beside it
+    gathered:  id IN (4, 7, 9, 12, 20)  ->  id IN (4, 20), with all five values passed separately
     padded:    id IN (4, 7, 9, 12, 20)  ->  id IN (4, 7, 9, 12, 20, 20, 20, 20)
 
-The plan of a gathered list takes its values as one array. Where a plan needs the single values, the last one is
-repeated up to a power of two, which changes no answer.
+The plan for a gathered list takes the values as one array. If a plan needs the individual values, the list is padded to
+a power of two by repeating its last value, which does not change the result.
 """
 
 from __future__ import annotations
@@ -26,37 +26,37 @@ _LIST: Final = re.compile(
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
 _IN_MIN: Final = 3
-"""A shorter list of IN stays as it is written. The binder makes an equality of a single value."""
+"""Shorter IN lists are left unchanged. The binder turns a single value into an equality."""
 _PARAMETERS_MAX: Final = 1000
 _REMEMBERED_MAX: Final = 8192
-"""Characters of a template whose lists are remembered."""
+"""Maximum length in characters of a template whose lists are cached."""
 _PARAMETER: Final = re.compile(r"(?<![\w$\x80-\U0010ffff])\$([1-9][0-9]{0,3})(?![\w$.\x80-\U0010ffff])")
 _PLAIN: Final = re.compile(r"""(?>(?:[^'"$/;-]++|'[^'\\\0]*+'|"[^"\0]*+"|-(?!-)|/(?!\*))*)""")
-"""A template without comments, dollar quotes and escapes, in which no parameter stands between quotes."""
+"""Matches a template that has no comments, dollar quotes or escapes, and no parameter inside quotes."""
 
 
 class Lifted(NamedTuple):
-    """A statement's template, and what it has in the places of that."""
+    """A statement's template, and the values for its placeholders."""
 
     template: str
     values: tuple[Value, ...]
     lists: tuple[tuple[int, tuple[Value, ...]], ...] = ()
-    """The gathered lists: the first of each one's two places, and all its values."""
+    """For each gathered list, the index of the first of its two placeholders, and all its values."""
     types: tuple[int, ...] | None = None
-    """The declared types, if the places are `$n`. Each value is then the index of one of the statement's parameters."""
+    """The declared types, if the placeholders are `$n`. Each value is then an index into the statement's parameters."""
 
 
 def _lists(template: str) -> Iterator[tuple[re.Match[str], int]]:
-    """The lists whose length means nothing, each with that length."""
+    """Yield each list whose length can be normalized, with its length."""
     for found in _LIST.finditer(template):
         length = found[0].count("\0")
         line = template[template.rfind("\n", 0, found.start()) + 1 : found.start()]
-        if (found["array"] or length >= _IN_MIN) and "--" not in line:  # the word IN may stand in a comment
+        if (found["array"] or length >= _IN_MIN) and "--" not in line:  # the word IN might be in a comment
             yield found, length
 
 
 def gathered(template: str, values: tuple[Value, ...]) -> Lifted:
-    """The statement with two places for each of its lists."""
+    """Reduce each list of a statement to two placeholders."""
     short, spans = (_gathering if len(template) <= _REMEMBERED_MAX else _gathering.__wrapped__)(template)
     if not spans:
         return Lifted(template, values)
@@ -71,7 +71,7 @@ def gathered(template: str, values: tuple[Value, ...]) -> Lifted:
 
 @lru_cache(maxsize=1024)
 def _gathering(template: str) -> tuple[str, list[tuple[int, int]]]:
-    """The shorter template, and the range of each list among the values."""
+    """The shortened template, and each list's index range among the values."""
     pieces: list[str] = []
     spans: list[tuple[int, int]] = []
     done = literals = 0
@@ -84,7 +84,7 @@ def _gathering(template: str) -> tuple[str, list[tuple[int, int]]]:
 
 
 def gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
-    """A statement with lists of `$n`, gathered and numbered anew; None if it has none, or is not plain."""
+    """Gather a statement's lists of `$n`, and renumber its parameters. None if it has none, or has unusual syntax."""
     fits = len(text) <= TEXT_SIZE_MAX and text.count("$") <= _PARAMETERS_MAX and len(types) <= _PARAMETERS_MAX
     return _gathered_parameters(text, types) if fits and "\0" not in text else None
 
@@ -101,7 +101,7 @@ def _gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
     for _, members in short.lists:
         if any(uses[index] > 1 or types[int(index)] != types[int(members[0])] for index in members):
             return None
-    seconds = {place + 1 for place, _ in short.lists}  # a list of one value has it in both places
+    seconds = {place + 1 for place, _ in short.lists}  # a single value fills both placeholders
     numbers: dict[tuple[Value, bool], int] = {}
     new = [numbers.setdefault((index, place in seconds), len(numbers)) for place, index in enumerate(short.values)]
     first, *others = short.template.split("\0p")
@@ -114,14 +114,14 @@ def _gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
 
 
 def padded(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
-    """The template and the values of an equivalent statement, whose lists have the usual lengths."""
+    """The template and values of an equivalent statement whose lists are padded to a power of two."""
     found = _padding(template) if len(values) > 2 else None
     return (template, values) if found is None else (found[0], tuple([values[index] for index in found[1]]))
 
 
 @lru_cache(maxsize=1024)
 def _padding(template: str) -> tuple[str, list[int]] | None:
-    """The longer template, and the number of the value for each of its literals."""
+    """The padded template, and the index of the value for each of its literals."""
     pieces: list[str] = []
     indexes: list[int] = []
     done = literals = 0

@@ -1,14 +1,14 @@
-"""Long lists of IN and VALUES, read from the text itself; marks stand in their place while it is parsed. PURE.
+"""Reads long IN and VALUES lists directly from the text, and replaces them by marks for the parser. PURE.
 
     WHERE id IN (1, 2, ... 100000)         ->   WHERE id IN (mark)
     VALUES (1, 'a'::text), (2, 'b'), ...   ->   VALUES (mark, an example of each form of cells)
 
-Of each literal the parser makes several objects, and all that is done with a statement goes over them. So a list comes
-as one `Members` or `LongValues`, under the name `NAME` in the place of the parser's list. Code that cannot use it asks
-for the parser's own nodes.
+The parser creates several objects per literal, and every later pass has to traverse them. So the tree gets a single
+`Members` or `LongValues` under the node name `NAME` instead of the parser's list. Code that cannot handle these can
+request the parser's ordinary nodes.
 
-A mark is a column's name. It is taken for the list only where the parser finds such a column at the beginning of an IN
-or a VALUES: then the text before it was read as the parser reads it, and so is what the mark stands for.
+A mark is a generated column name. It is replaced by its list only if the parser finds that column at the start of an IN
+or VALUES list. That proves that this module and the parser read the preceding text, and hence the list, the same way.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ type Node = dict[str, Any]
 NAME: Final = "LiteralRows"
 """A node of this name holds a `Members` or a `LongValues`."""
 ITEMS_MIN: Final = LITERALS_MAX
-"""Shorter lists stay as they are: their statements may have a plan without their literals."""
+"""Shorter lists are left unchanged, because their statements can share a plan by extracting their literals."""
 CHANGED_ROWS_MIN: Final = 16
-"""The VALUES of a change are long from this many rows on: clients send any number, and each would need its own plan."""
+"""Minimum rows for a long VALUES in DML. Clients send batches of any size, and each would need its own plan."""
 
 _TEMPLATE_MAX: Final = 10_000
-"""Characters of a marked text whose plan is kept."""
+"""Maximum length in characters of a marked text whose plan is cached."""
 _LOOKED_AT_ONCE: Final = 1 << 16
 _SPACE: Final = r"[ \t\n\r\f\v]*"
 _NUMBER: Final = r"-?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?"
@@ -45,7 +45,7 @@ _NEXT: Final = rf",{_SPACE}"
 
 _SPACES: Final = " \t\n\r\f\v"
 _OVERLAP: Final = 32
-"""Characters of a beginning that may lie across the end of what is looked at."""
+"""Overlap in characters between search windows, so that a list's start is found across a window boundary."""
 _INT4_MAX: Final = 2**31 - 1
 
 _begins = re.compile(rf"(?<![\w$.\"'])(?:(in){_SPACE}\({_SPACE}|values{_SPACE}\()", re.IGNORECASE)
@@ -57,19 +57,19 @@ _items = re.compile(_ITEM)
 
 
 class Number(str):
-    """The text of a number that is no integer."""
+    """The text of a non-integer number."""
 
     __slots__ = ()
 
 
 Value = int | str | bool | None
-"""`Number` is a number, any other text a string."""
+"""A `Number` is a numeric literal, and any other `str` is a string literal."""
 _WORDS: Final[dict[str, Value]] = {"null": None, "true": True, "false": False}
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Members:
-    """The literals of an IN."""
+    """The literals of an IN list."""
 
     values: list[Value]
     text: str
@@ -106,12 +106,12 @@ def _node(literal: re.Match[str], location: int) -> Node:
 
 
 def _stand_in(mark: str, found: Members | LongValues) -> str:
-    """The text in the place of a list."""
+    """The text that replaces a list."""
     return mark if isinstance(found, Members) else ", ".join([mark, *[form.example for form in each(found.forms)]])
 
 
 class Marked(NamedTuple):
-    """A text with marks in the places of its long lists."""
+    """A text whose long lists are replaced by marks."""
 
     text: str
     lists: Mapping[str, Members | LongValues]
@@ -119,7 +119,10 @@ class Marked(NamedTuple):
 
     @property
     def has_values(self) -> bool:
-        """Whether one of the lists is a VALUES. A statement whose lists are all of IN may share a plan as others do."""
+        """Whether any of the lists is a VALUES list.
+
+        A statement with only IN lists can share a plan in the usual way.
+        """
         return any(isinstance(found, LongValues) for found in self.lists.values())
 
     def template(self) -> tuple[Any, ...] | None:
@@ -131,11 +134,14 @@ class Marked(NamedTuple):
             if isinstance(found, Members) or found.has_parameters:
                 return None
             text = text.replace(mark, "\0")
-            shapes.append((found.forms, found.count.bit_length() // 2))  # a plan suits about this many rows
+            shapes.append((found.forms, found.count.bit_length() // 2))  # a plan is valid for about this many rows
         return text, *shapes
 
     def restored(self, node: Node, text: str) -> tuple[Node, str, Marked] | None:
-        """One statement's tree with its lists, its whole text, and itself; None where a mark is misplaced."""
+        """Put the lists back into one statement.
+
+        Returns (tree, full text, its `Marked`), or None if a mark is misplaced.
+        """
         places = [
             (text.index(mark), _stand_in(mark, found), found) for mark, found in self.lists.items() if mark in text
         ]
@@ -159,16 +165,19 @@ _PLACES: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})
 
 
 class _Restoring:
-    """Puts lists into a tree. `shifts`: behind which byte of its text, and by how many, the whole text is longer."""
+    """Inserts lists into a parse tree, and corrects its locations.
+
+    Each of `shifts` is (byte offset in the marked text, bytes by which the full text is longer after that offset).
+    """
 
     def __init__(self, lists: Mapping[str, Members | LongValues], shifts: Sequence[tuple[int, int]]) -> None:
         self._lists = lists
         self._shifts = shifts
         self.placed: dict[str, Members | LongValues] = {}
-        """The lists that have been put in, with their locations."""
+        """The lists inserted so far, with their locations."""
 
     def part(self, value: Any) -> Any:
-        """A part of the tree."""
+        """Restore a subtree."""
         if isinstance(value, list):
             return [self.part(item) for item in value]
         if not isinstance(value, dict):
@@ -191,7 +200,7 @@ class _Restoring:
         return location + sum(longer for place, longer in self._shifts if location > place)
 
     def _list(self, items: Any, *, is_in: bool) -> Node | None:
-        """The list whose mark is the first item, if the others are its examples."""
+        """The node for the list whose mark is the first item, provided that the other items are its examples."""
         if not items or "ColumnRef" not in items[0]:
             return None
         reference = items[0]["ColumnRef"]
@@ -208,12 +217,12 @@ class _Restoring:
 
 
 def is_long_change(text: str) -> bool:
-    """Whether a text begins with a change that may have a long VALUES. It is quick to tell for short statements."""
+    """Whether a text starts with DML that might have a long VALUES list. This is cheap for short statements."""
     return text.count("(", 0, _LOOKED_AT_ONCE) >= CHANGED_ROWS_MIN and _change.match(text) is not None
 
 
 def marked(text: str) -> Marked | None:
-    """The text with marks for its long lists; None where it has none."""
+    """Replace a text's long lists by marks. None if it has none."""
     found: list[tuple[int, int, Members | LongValues]] = []
     rows: Members | LongValues | None
     least = (CHANGED_ROWS_MIN, 0) if _change.match(text) else (2, ITEMS_MIN)
@@ -240,7 +249,7 @@ def marked(text: str) -> Marked | None:
 
 
 def _members(text: str, start: int) -> tuple[int, Members | None]:
-    """The end of the literals that begin at `start`, and the literals if they are a long list of plain ones."""
+    """Scan literals from `start`. Returns their end, and the `Members` if they form a long list of plain literals."""
     values: list[Value] = []
     at = start
     while True:

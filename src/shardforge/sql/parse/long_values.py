@@ -1,10 +1,11 @@
-"""The rows of a long VALUES, read from the text itself. PURE.
+"""Reads the rows of a long VALUES list directly from the text, bypassing the parser. PURE.
 
     VALUES (1, 'a', now()), (2, NULL, now()), (3, 'c'::text, now()), ...
 
-Each cell has a form and a value. The cells of a column differ in their values, but have few forms: here an integer; a
-string, NULL and a string with a cast; and `now()`. Only the forms are parsed, bound and planned. A cell that is no
-plain literal or parameter is a form of its own, so a few odd cells do not slow the others down.
+Each cell is split into a value and a form, which is its column, kind of literal and cast. The cells of a column have
+many values but few forms. Here, the first column has an integer, the second has a string, NULL and a string with a
+cast, and the third has `now()`. Only the forms are parsed, bound and planned. A cell that is not a plain literal or
+parameter is its own form, so a few unusual cells do not slow down the others.
 """
 
 from __future__ import annotations
@@ -18,16 +19,16 @@ from typing import Any, Final, NamedTuple
 from shardforge.scheduler.yielding import each, free_later, yield_point
 
 _BLOCK_CELLS: Final = 1000
-"""About this many cells are read, converted or freed between two yields."""
+"""Approximate number of cells that are read, converted or freed between two yield points."""
 _WINDOW: Final = 1 << 20
-"""Characters that are looked at in one call. A list with a longer cell is left to the parser."""
+"""Maximum number of characters scanned in one call. A list with a longer cell is left to the parser."""
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 
 _SPACE: Final = r"[ \t\n\r\f\v]*+"
 _NOT_TEXT: Final = r"\0\ud800-\udfff"
 _CHARACTERS: Final = rf"(?>(?:[^'{_NOT_TEXT}]++|'')*)"
 _STRING_END: Final = rf"'(?!{_SPACE}')"
-"""A string that goes on in the next line is left to the parser."""
+"""A string that continues on the next line is left to the parser."""
 _CAST: Final = r'::[\w ."]++(?>(?:\([0-9, ]++\)[a-zA-Z ]*+)?)(?>(?:\[\])*)'
 _TOKEN: Final = rf"""
       [eE]'(?>(?:[^'\\{_NOT_TEXT}]++|''|\\[^{_NOT_TEXT}])*){_STRING_END}
@@ -68,7 +69,7 @@ class Kind(enum.IntEnum):
 
 
 class Form(NamedTuple):
-    """A cell without its value. `text` is the cast behind a literal or parameter, or the whole of any other cell."""
+    """A cell without its value. `text` is the cast after a literal or parameter, or the full text of any other cell."""
 
     column: int
     kind: Kind
@@ -76,16 +77,16 @@ class Form(NamedTuple):
 
     @property
     def example(self) -> str:
-        """An expression for the parser, which tells the type of the cast."""
+        """An expression to parse for this form. For a literal or parameter, it reveals the type of the cast."""
         return self.text if self.kind is Kind.OTHER else f"NULL{self.text}"
 
 
 type Block = tuple[list[int], list[Any]]
-"""Some whole rows, cell by cell: the numbers of the forms, and the values."""
+"""A block of whole rows, flattened: each cell's form number, and each cell's value."""
 
 
 class Cells:
-    """All cells of a VALUES. They are freed little by little."""
+    """All cells of a VALUES list. They are freed incrementally."""
 
     __slots__ = ("blocks",)
 
@@ -98,10 +99,10 @@ class Cells:
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class LongValues:
-    """A VALUES list in the place of the parser's nodes."""
+    """A long VALUES list, which replaces the parser's nodes for it."""
 
     forms: tuple[Form, ...]
-    """Sorted as far as their order says nothing about types, so that lists of other rows have the same."""
+    """The forms, sorted where their order cannot affect type resolution, so that similar lists get equal tuples."""
     cells: Cells
     width: int
     count: int
@@ -119,7 +120,10 @@ class LongValues:
 
 
 def read_values(text: str, start: int, rows_min: int, cells_min: int) -> tuple[int, LongValues | None]:
-    """The end of the cells that begin at `start`, behind a bracket; and their rows, if these are enough and even."""
+    """Scan cells from `start`, just after an opening parenthesis.
+
+    Returns their end, and the list if it is long enough and all its rows have the same width.
+    """
     numbers: dict[tuple[int, Kind, str], int] = {}
     cells = Cells()
     forms: list[int] = []
@@ -164,13 +168,13 @@ def read_values(text: str, start: int, rows_min: int, cells_min: int) -> tuple[i
 
 
 def _next_cells(text: str, at: int) -> list[re.Match[str]]:
-    """Some cells that follow each other from `at` on."""
+    """The next batch of consecutive cells, starting at `at`."""
     scanner = _cell.scanner(text, at, at + _WINDOW)  # type: ignore[attr-defined]  # typeshed leaves it out
     return list(islice(iter(scanner.match, None), _BLOCK_CELLS))
 
 
 def _in_order(forms: list[Form], cells: Cells) -> tuple[Form, ...]:
-    """The forms sorted, with the cells' numbers changed to match. Very many forms are left as they are."""
+    """Sort the forms and renumber the cells to match. A very large number of forms is left unsorted."""
     if len(forms) > _BLOCK_CELLS:
         return tuple(forms)
     ordered = sorted(forms, key=_rank)

@@ -1,8 +1,8 @@
-"""Reads the keywords of SQL/JSON as names where the grammar fails at them. PURE.
+"""Reparses SQL/JSON keywords as identifiers where they cause a syntax error. PURE.
 
-A program for PostgreSQL 15 may have a function called `json_value`, with any arguments. The parser is that of 18, which
-neither defines nor calls one without quotes. So the keyword at a syntax error is masked, and the text is parsed again.
-The mask is a name of the same length, which keeps all locations.
+An application for PostgreSQL 15 can have a function named `json_value`, with any arguments. ShardForge uses the parser
+of PostgreSQL 18, which cannot define or call one without quotes. So the keyword at a syntax error is masked, and the
+text is parsed again. The mask is an identifier of the same length, which preserves all locations.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ _MASK: Final = "json$"
 _MASKED: Final = re.compile(rf'"json\$(?=(?:{_ENDINGS})")'.encode())
 _TEXT_MAX: Final = 1_000_000
 _WORK_MAX: Final = 10_000_000
-"""The characters that all attempts together may read, because each mask costs a reading of the whole text."""
+"""Maximum number of characters parsed by all attempts together. Each mask costs a parse of the whole text."""
 
 
 def parsed_with_names(
     text: str, failure: SyntaxFailure, parse: Callable[[bytes], bytes | SyntaxFailure]
 ) -> bytes | SyntaxFailure:
-    """The tree of a text without comments that has failed, if masks help. Otherwise the failure that lies furthest."""
+    """Retry a comment-free text that failed to parse, masking keywords. Returns the tree, or the furthest failure."""
     if len(text) > _TEXT_MAX or _KEYWORD.search(text) is None or _MASK in text.lower():
         return failure
     for _ in range(_WORK_MAX // len(text)):
@@ -44,7 +44,7 @@ def parsed_with_names(
 
 
 def _keyword_at(text: str, error: int) -> int | None:
-    """The offset of the keyword that stands at an error, right before it, or before the parentheses around it."""
+    """The offset of the keyword at an error, just before it, or before its enclosing parentheses."""
     calls: list[int | None] = []
     last = None
     for _, start, end, _ in lexemes(text):

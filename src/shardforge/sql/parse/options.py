@@ -1,4 +1,4 @@
-"""Lists of options, which the parser gives as DefElem nodes whatever their names are. PURE.
+"""Reads option lists, which the parser returns as DefElem nodes without validating their names. PURE.
 
 Source: PostgreSQL 15, src/backend/commands/define.c.
 """
@@ -13,9 +13,9 @@ from shardforge.sql.parse.statements import Node
 
 
 def options_by_name(options: Iterable[Node], known: Collection[str] | None = None) -> dict[str, Any]:
-    """name -> argument node, None for an option without one. Raises: 42601 for one that comes twice, or is not `known`.
+    """Map each option's name to its argument node, or None. Raises: 42601 if one is repeated or not in `known`.
 
-    A caller that does not say which are known refuses the others itself.
+    A caller that omits `known` must reject unknown options itself.
     """
     found: dict[str, Any] = {}
     for option in options:

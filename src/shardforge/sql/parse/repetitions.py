@@ -1,11 +1,12 @@
-"""Gives the repeated parts of a template the usual counts, so that batches of different sizes share a plan. PURE.
+"""Pads the repeated parts of a template to a power of two, so that batches of different sizes share a plan. PURE.
 
     CASE WHEN id = 4 THEN 'a' WHEN id = 7 THEN 'b' ... END
     (a, b) IN ((4, 1), (7, 2), ...)
     (a = 4 AND b = 1) OR (a = 7 AND b = 2) OR ...
 
-The last part is repeated up to a power of two, which changes no answer. A part has only names, literals and equalities.
-The part before it has a literal, after which no comment or quote begins. So the last part is no part of either.
+The last part is repeated, which does not change the result. A part contains only names, literals and equalities. The
+preceding part contains a literal, and no comment or quote opens after that literal. The last part therefore cannot be
+inside a comment or quotes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Final
 from shardforge.sql.parse.constants import Value
 
 PARTS_MIN: Final = 16
-"""Fewer parts stay as they are, because there are few such counts."""
+"""Shorter runs are not padded, because they have few possible lengths."""
 
 _WORD: Final = r'(?:\w++|"[^"\0]++")'
 _NAME: Final = rf"{_WORD}(?:\.{_WORD})*"
@@ -27,13 +28,13 @@ _ARM: Final = rf"\s++ when \s++ (?: {_CONDITION} | {_LITERAL} ) \s++ then \s++ {
 _ROW: Final = rf"\( {_LITERAL} (?: ,\s*+ {_LITERAL} )+ \)"
 _FORMS: Final = (
     (rf"\b case (?: \s++ (?!when\b) {_NAME} )?", _ARM, r"\s++ (?:else|end) \b"),
-    # With a line break behind it, IN could be the end of a comment, and the rows could be a function's arguments.
+    # If a line break followed IN, it could be the end of a comment, and the rows could be a function's arguments.
     (rf'[\w")] \s++ in \ *+ \( {_ROW}', rf",\s*+ {_ROW}", r"\)"),
     ("", rf"\s or \s++ {_CONDITION}", r"\) | \Z | \s++ (?:order|limit) \b"),
 )
-"""What comes before the parts, a part, and what shows that the last part has ended."""
+"""The patterns for each construct: (prefix, repeated part, terminator)."""
 _REPEATED: Final = [
-    # The end is optional here. Otherwise a run without one would be read again from each of its parts.
+    # The terminator is optional here. Otherwise a run without one would be rescanned from each of its parts.
     re.compile(
         rf"{before} (?P<run> (?P<part> {part} ) (?-i: (?P=part)* ) ) (?P<end> (?= {end} ) )?",
         re.VERBOSE | re.IGNORECASE | re.ASCII,

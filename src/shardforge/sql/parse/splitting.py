@@ -1,7 +1,7 @@
 """Finds where the statements of a script end, without parsing them. PURE.
 
-libpg_query's splitters do not serve: one builds the tree of the whole script, and the other cuts routine bodies apart.
-Both need the whole text, and fail on the COPY data and backslash commands that a shell's script has between statements.
+libpg_query's splitters are unsuitable: one builds the tree of the whole script, and the other splits routine bodies.
+Both need the whole text, and fail on the COPY data and backslash commands that a shell script has between statements.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ _ROUTINES: Final = tuple(
 
 
 class Splitter:
-    """The state of one statement, whose text arrives whole or in whole lines. Any text is taken, also invalid SQL.
+    """Scans one statement, whose text arrives at once or in whole lines. Any text is accepted, even invalid SQL.
 
-    A semicolon ends the statement, unless it is in parentheses, as among a rule's actions, or in a BEGIN ATOMIC body.
+    A semicolon ends the statement, unless it is inside parentheses, as in a rule's actions, or in a BEGIN ATOMIC body.
     """
 
     def __init__(self, *, backslashes_escape: bool = False) -> None:
@@ -29,7 +29,9 @@ class Splitter:
         self._parentheses = 0
         self._in_body = False
         self._opening = ""
-        """Reopens the string, name or comment in which the last line has ended, so that no line is read twice."""
+        """A prefix that reopens the string, name or comment in which the last line ended, so no line is
+        scanned twice.
+        """
 
     @property
     def is_empty(self) -> bool:
@@ -67,7 +69,10 @@ class Splitter:
         return sign == "\\" or (sign == ";" and not self._parentheses and not self._in_body)
 
     def _note_word(self, word: str) -> None:
-        """The END of a body stands where a statement could begin. That of a CASE never does."""
+        """Track BEGIN ATOMIC bodies.
+
+        A body's END appears where a statement could begin, and that of a CASE never does.
+        """
         if self._head not in _ROUTINES:
             self._head += f"{word} "
         elif (self._previous, word) == ("begin", "atomic") and not self._parentheses and not self._in_body:

@@ -1,7 +1,7 @@
-"""Scripts to statements: one libpg_query tree each, with locations relative to the statement's own text.
+"""Parses a script into statements, each with a libpg_query tree whose locations are relative to its own text.
 
-A statement of a longer script is parsed again on its own, so that its tree depends on its text alone and may be
-cached by it. Raises QueryError 42601 with PostgreSQL's message and position for what is not SQL.
+A statement in a longer script is reparsed by itself, so that its tree depends only on its text and can be cached by it.
+Invalid SQL raises QueryError 42601 with PostgreSQL's message and position.
 """
 
 from __future__ import annotations
@@ -43,23 +43,23 @@ _GRAMMAR_ERRORS = {
     "unrecognized JSON encoding": "22023",
     "unrecognized partitioning strategy": "22023",
 }
-"""The errors that are no syntax errors, by how their messages begin."""
-_AS_OF_HINT = "SET shardforge.as_of_system_time = '-10s' reads the past; PostgreSQL's grammar knows no AS OF."
+"""The SQLSTATEs of grammar errors other than 42601, by message prefix."""
+_AS_OF_HINT = "AS OF is not supported. For a historical read, use SET shardforge.as_of_system_time = '-10s'."
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One statement: `node` has a single key, the parser's node name. `offset`: characters before it in the script."""
+    """One statement. `node` has a single key, the node type. `offset` is its character offset in the script."""
 
     node: Node
     text: str
     offset: int = 0
     marked: Marked | None = None
-    """The statement without its long lists, where the tree has these as such."""
+    """The statement with marks for its long lists, if the tree holds those in compact form (`literal_rows`)."""
 
 
 class _LongStatement(Statement):
-    """A statement whose tree is freed little by little."""
+    """A statement whose tree is freed incrementally."""
 
     __slots__ = ()
 
@@ -72,7 +72,7 @@ def _statement(node: Node, text: str, offset: int = 0) -> Statement:
 
 
 def with_outer_into(node: Node) -> Node:
-    """The statement with the INTO of a set operation at its top. The grammar gives that to the first SELECT."""
+    """Move the INTO clause of a set operation to the top. The grammar attaches it to the first SELECT."""
     path = [node.get("SelectStmt", {})]
     while "larg" in path[-1]:
         path.append(path[-1]["larg"])
@@ -111,17 +111,17 @@ _decode_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 _NODE_NAME = re.compile(rb'\{"([A-Z]\w*)":')
-"""Matches the start of a node's JSON object. Names of fields begin with small letters."""
+"""Matches the start of a node's JSON object. Field names, unlike node types, start with a lowercase letter."""
 LONG_TEXT = 10_000
-"""Bytes that are parsed in a millisecond or two. Longer texts are parsed on a thread."""
+"""Size in bytes of a text that parses in a millisecond or two. Longer texts are parsed on a thread."""
 _DECODED_AT_ONCE = 100_000
-"""Bytes of a tree: some two milliseconds."""
+"""Maximum bytes of a tree decoded in one call, which takes about two milliseconds."""
 _SKIMMED_AT_ONCE = 2_000_000
-"""Bytes of a tree in which one call finds the parts, in some three milliseconds. Larger ones are read in windows."""
+"""Maximum bytes of a tree split into parts by one call, about three milliseconds. Larger ones are read in windows."""
 _WITH_LISTS = frozenset({"SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt"})
-"""Statements that the binder reads, and nobody else."""
+"""The statement types whose trees only the binder reads, and which can therefore hold compact lists."""
 _LEVELS_DIVIDED = 12
-"""The depth to which a tree is split: below the lists of VALUES, IN and OR. Each level rereads the whole tree."""
+"""The depth to which a tree is split, enough to reach the items of VALUES, IN and OR. Each level rescans the tree."""
 
 
 def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _LEVELS_DIVIDED) -> Any:
@@ -132,7 +132,7 @@ def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _LEVELS_DIVID
         return msgspec.json.decode(view)
     if view[0] == ord("{"):
         named = _NODE_NAME.match(view)
-        if named is not None:  # nothing else is in such an object, so its end need not be looked for
+        if named is not None:  # the object has a single key, so no need to scan for its end
             return {named[1].decode(): _decoded(view[named.end() : -1], levels - 1)}
         return {key: _decoded(value, levels - 1) for key, value in _decode_object(data).items()}
     return [_decoded(value, levels - 1) for value in _decode_list(data)]
@@ -152,7 +152,7 @@ def _parsed(encoded: bytes) -> bytes | SyntaxFailure:
 
 
 def _parsed_again(text: str, failure: SyntaxFailure) -> bytes | SyntaxFailure:
-    """The tree of a text that may have failed only at a comment or at a newer keyword, or the failure that remains."""
+    """Retry a text that might have failed only due to a comment or a newer keyword. Returns the tree or the failure."""
     blanked = without_comments(text)
     result = failure if blanked == text else _parsed(sliced.encoded(blanked, "surrogatepass"))
     if isinstance(result, SyntaxFailure):
@@ -181,9 +181,9 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
 
 
 def _sqlstate(text: str, failure: SyntaxFailure) -> str:
-    """The SQLSTATE of an error of the grammar, which libpg_query does not tell."""
+    """The SQLSTATE of a grammar error, which libpg_query does not report."""
     message = failure.message
-    if message == "invalid Unicode escape":  # only in a U&'' string is that an error of syntax
+    if message == "invalid Unicode escape":  # a syntax error only in a U&'' string
         start = next((one.start for one in lexemes(text) if one.end >= failure.position), 0)
         return "22025" if text[start] in "eE" else "42601"
     return next((sqlstate for start, sqlstate in _GRAMMAR_ERRORS.items() if message.startswith(start)), "42601")
@@ -208,9 +208,10 @@ def _node(raw: _Found) -> Node:
 
 
 def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
-    """The statements of a script, in order; empty ones are left out.
+    """The statements of a script, in order, omitting empty ones.
 
-    `with_literal_rows`: long lists of literals may come as such (`literal_rows`), in statements that are to be bound.
+    With `with_literal_rows`, long lists of literals can be returned in compact form (`literal_rows`). Use it only for
+    statements that will be bound.
     """
     if (
         with_literal_rows
@@ -240,13 +241,13 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
 
 
 def _parse_marked(text: str) -> list[Statement] | None:
-    """The statements of a text with long lists of literals; None where `parse` has to read all of it."""
+    """Parse a text with its long lists replaced by marks. None if the full text must be parsed instead."""
     short = marked(text)
     if short is None:
         return None
     try:
         found = parse(short.text)
-    except QueryError:  # its place is to be told
+    except QueryError:  # reparse in full to get the right position
         return None
     statements, left, longer = [], len(short.lists), 0
     for each in found:
@@ -271,7 +272,7 @@ def value_lists(values: LongValues) -> list[Node]:
 
 
 def _show_shards(text: str, table: str) -> Statement:
-    """SHOW SHARDS FROM TABLE, which PostgreSQL's grammar does not know: what follows FROM is one table's query."""
+    """Parse SHOW SHARDS FROM TABLE, which is not in PostgreSQL's grammar. The text after FROM is a TABLE query."""
     query = _node(_tree(table, table.encode("utf-8", "surrogatepass"))[0])
     relation = query["SelectStmt"]["fromClause"][0]["RangeVar"]
     return Statement({"VariableShowStmt": {"name": "shards", "relation": relation}}, text)

@@ -1,6 +1,6 @@
-"""The one list of clauses that are accepted and have no effect, because they cannot change an answer here. PURE.
+"""Lists all clauses that are accepted but ignored, because they cannot affect any result in ShardForge. PURE.
 
-`docs/reference/sql.md` has a row for each. Dumps and migrations are full of them, so refusing them would help nobody.
+`docs/reference/sql.md` has a row for each. Dumps and migrations use them often, so rejecting them would not help users.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 
 class Clause(NamedTuple):
-    """`fields` of the parse tree, which `clauses` lets pass, or `options`, which the statement's own code does.
+    """An ignored clause: parse tree `fields` that `clauses` accepts, or `options` that the statement's code accepts.
 
-    A clause has neither if its field is obeyed in other places, or if its statement checks its values.
+    A clause has neither if its field is implemented in other contexts, or if its statement validates its values.
     """
 
     fields: str = ""

@@ -1,7 +1,7 @@
-"""Variants of the functions that classify letters or change their case, for collations with rules of their own. PURE.
+"""Defines collation-specific variants of the functions that classify characters or change their case. PURE.
 
-The binder replaces a call's function by its variant. So whatever knows only the plain function, such as the columnar
-engine or an index on it, does not take the call for that. Variants have negative oids, which nothing stores.
+The binder replaces a call's function by its variant. Code that knows only the plain function, such as the columnar
+engine or an expression index, then cannot mistake the call for it. Variants have negative oids, which are never stored.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from functools import cache
 from typing import Final
 
 ASCII: Final = "ascii"
-"""Only ASCII has letters, as under COLLATE "C"."""
+"""Only ASCII characters count as letters, as under COLLATE "C"."""
 TURKISH: Final = "turkish"
 """The lower case of I is dotless."""
 _CTYPES: Final = (ASCII, TURKISH)
@@ -24,16 +24,16 @@ _CLASSIFYING: Final = re.compile(
     rf"lower|upper|initcap|casefold|{ILIKE.pattern}|(text|name)(ic)?regex(eq|ne)|textregex(substr|replace\w*)"
     r"|regexp_\w+| SELECT pg_catalog\.regexp_\w+\( \$1::pg_catalog.text, \$2:.*"
 )
-"""Those with a variant for `ASCII`, by pg_proc.prosrc. The last form is that of citext."""
+"""The functions with a variant for `ASCII`, by pg_proc.prosrc. The last pattern matches those of citext."""
 FINDING_WORDS: Final = re.compile(
     r"(jsonb?_)?to_tsvector|\w*to_tsquery|ts_(match_t[tq]|headline)|(strict_)?(word_)?similarity\w*|show_trgm"
     r"|text2ltree|ltree_(addtext|textadd)"
 )
 """The names of the functions whose variant for `ASCII` is chosen by the database's LC_CTYPE."""
 INSPECTING_WORDS: Final = ("ts_debug", "ts_lexize", "ts_parse")
-"""These follow LC_CTYPE too, and have no variant."""
+"""Functions that also follow LC_CTYPE, but have no variant."""
 _SUBSTRING_SIMILAR: Final = 2074
-"""It has a variant for `ASCII` too, and no prosrc."""
+"""substring(text, text, text), which also has a variant for `ASCII` but has no prosrc."""
 
 
 @cache

@@ -8,17 +8,17 @@ from shardforge.errors import QueryError
 
 VERSIONS: Final = range(15, 19)
 DEFAULT_VERSION: Final = 15
-"""It is the oldest, because pg_dump refuses a server that is newer than itself."""
+"""The default is the oldest version, because pg_dump rejects a server that is newer than itself."""
 VERSION_SETTING: Final = "shardforge.postgresql_version"
 
 
 def versions_in(span: str) -> range:
-    """The versions that a data file means by `16-`, `-17` or `16-17`. An empty text means all."""
+    """Parse a version span from a data file, such as `16-`, `-17` or `16-17`. An empty span means all versions."""
     first, _, last = span.partition("-")
     return range(int(first or VERSIONS[0]), int(last or VERSIONS[-1]) + 1)
 
 
 def only_for_databases() -> QueryError:
-    """55P02 for a version that is given to a session or a role. All sessions of a database share its catalog."""
+    """Error 55P02 for setting the version on a session or role. All sessions of a database share its catalog."""
     hint = "Use ALTER DATABASE ... SET."
     return QueryError(f'parameter "{VERSION_SETTING}" can only be set for a database', "55P02", hint=hint)
