@@ -1,8 +1,9 @@
-"""This package runs functions, procedures, DO blocks and trigger functions in PL/pgSQL, SQL and Python.
+"""Runs functions, procedures, DO blocks and trigger functions written in PL/pgSQL, SQL and Python.
 
-A session's entry point is `calls.Routines`; a running body reaches its session through `host.Host`. `scanner`, `reader`
-and `parser` turn PL/pgSQL into the tree of `syntax`, `program` turns that tree into Python, and `fragments` binds the
-SQL inside it. `sql_bodies` runs functions in SQL, and `python` runs those in Python, in a process for each session.
+A session's entry point is `calls.Routines`, and a running body accesses its session through `host.Host`. `scanner`,
+`reader` and `parser` turn PL/pgSQL into the tree defined in `syntax`, `program` compiles that tree to Python, and
+`fragments` binds the embedded SQL. `sql_bodies` runs SQL functions, and `python` runs Python functions in one process
+per session.
 
 Invariants:
 - A body is compiled at its first call, and the SQL inside PL/pgSQL is bound when it is first reached.
@@ -10,4 +11,4 @@ Invariants:
 - The variables of a call live in its `frame.Frame`, never in the compiled body.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield
+CALLS_MAY_YIELD = True  # the code it calls can be preempted, since any expression can yield

@@ -1,4 +1,4 @@
-"""Aggregates of the database's own: the transition function takes the rows that were collected, one after the other.
+"""Evaluates user-defined aggregates by applying the transition function to each collected row in turn.
 
 Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_function, finalize_aggregate).
 """
@@ -29,7 +29,7 @@ from shardforge.sql.routines.conversion import Given
 from shardforge.sql.types.registry import input_function
 
 type Computing = Callable[[Sequence[Any]], Any]
-"""The result of a function, by the values of its arguments."""
+"""Computes a function's result from its argument values."""
 
 
 class Caller(NamedTuple):
@@ -38,7 +38,7 @@ class Caller(NamedTuple):
     evaluation: EvalContext
     catalog: CatalogSnapshot
     computing: Callable[[Use], Computing | None]
-    """Finds a user's function that only computes. It changes nothing, so it is looked up once for all rows."""
+    """Finds a user-defined function that is a pure computation. Such a function is looked up once for all rows."""
 
 
 def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
@@ -50,7 +50,7 @@ def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
 
 
 def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequence[int], element: int) -> Call:
-    """The call of a step, whose arguments the aggregate has `declared`. Its `anyelement` has the domain `element`."""
+    """Build a support function call. `declared` has the aggregate's types, and `element` is `anyelement`'s domain."""
     args = tuple(Param(place, oid) for place, oid in enumerate(types))
     pairs = zip(row.proargtypes, declared, strict=False)
     agrees = all(declared_domain(own, element) in (0, declared_domain(given, element)) for own, given in pairs)
@@ -59,7 +59,7 @@ def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequ
 
 
 class _Step:
-    """One of the functions that an aggregate is made of, for arguments of these types and of one collation."""
+    """An aggregate's transition or final function, compiled for specific argument types and a collation."""
 
     def __init__(self, call: Call, collation: str, caller: Caller) -> None:
         shared = Shared(BindEnvironment(caller.catalog))
@@ -86,7 +86,7 @@ class _Step:
 
 
 def fold(caller: Caller, routine: Routine, use: Use, rows: Sequence[Sequence[Any]] | GrowingFrame) -> Any:
-    """The aggregate's value over some rows. Its functions compare texts by the collation of its arguments."""
+    """Compute the aggregate over `rows`. Its functions compare strings by the collation of its arguments."""
     frame = rows if isinstance(rows, GrowingFrame) else GrowingFrame(None, rows)
     frame.result = frame.result or (_value_of(caller, routine, use, frame),)
     return frame.result[0]
@@ -110,7 +110,7 @@ def _value_of(caller: Caller, routine: Routine, use: Use, last: GrowingFrame) ->
                 continue
             if begun:
                 state = step(state, *values)
-            else:  # the first value is the first state
+            else:  # the first value becomes the initial state
                 [state, *_], begun = values, True
             yield_point()
         frame.settle((state, begun))

@@ -1,4 +1,4 @@
-"""Values into variables: whole ones, fields of rows, elements of arrays, and the rows of queries.
+"""Implements PL/pgSQL assignment to variables, row fields and array elements, and from query rows (INTO).
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_assign_value, exec_move_row).
 """
@@ -32,9 +32,10 @@ from shardforge.sql.types.values import Record
 def store(
     frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[OutputColumn] | None = (), domain: int = 0
 ) -> None:
-    """A value of any type into a variable. A row may come from a query's `columns`, or with None stand for no row.
+    """Convert a value of any type and store it in a variable. Raises: 22004, and any error of the cast.
 
-    `domain` is the one that the value has already. Raises: 22004, and what the cast raises.
+    If the value is a query's row, `columns` describes it, and is None if the query returned no row. `domain` is the
+    domain that the value already has.
     """
     variable = frame.body.variables[slot]
     if variable.type == type_oid and variable.typmod < 0:
@@ -49,9 +50,9 @@ def store(
 
 
 def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
-    """A value for a variable of a domain. Raises: 23502, 23514.
+    """Check a value against the variable's domain. Raises: 23502, 23514.
 
-    NULL passes if it has that `domain` already, and so does an array over the domain, which may hold such NULLs.
+    NULL passes if it already has that `domain`. So does an array of the domain, which can contain such NULLs.
     """
     if domain == variable.domain and (value is None or domain % 2):
         return value
@@ -62,9 +63,9 @@ def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> 
 
 
 def with_checked_fields(frame: Frame, value: Any, type_oid: int, columns: Sequence[OutputColumn] = ()) -> Any:
-    """A record that a body returns, under `Compiled.checked_fields`. It may come from a query's `columns`.
+    """Check a returned record against `Compiled.checked_fields`. `columns` describes it if it is a query's row.
 
-    The caller reports a record with other types. Raises: 23502, 23514.
+    A record with different field types is left for the caller to report. Raises: 23502, 23514.
     """
     fields = frame.body.checked_fields
     if not (fields and isinstance(value, Record) and value.types == tuple([one.type for one in fields])):
@@ -127,7 +128,7 @@ async def assign(frame: Frame, target: Target, fragment: Fragment) -> None:
 
 
 def put(frame: Frame, target: Target, value: Any, type_oid: int, domain: int = 0) -> None:
-    """A value into a variable or into a field of one. `domain` is the one that the value has already."""
+    """Assign a value to a variable or to one of its fields. `domain` is the domain that the value already has."""
     if not target.fields:
         store(frame, target.slot, value, type_oid, domain=domain)
         return
@@ -138,7 +139,7 @@ def put(frame: Frame, target: Target, value: Any, type_oid: int, domain: int = 0
 
 
 def _opened(frame: Frame, name: str, value: Record | None, type_oid: int) -> Record:
-    """A row whose fields are asked for: NULL has those of its type. Raises: 55000."""
+    """The row for a field access. NULL expands to a row of NULLs of its type. Raises: 55000."""
     if value is not None:
         return value
     known = row_fields(frame.host.catalog, type_oid) if type_oid != oids.RECORD else None
@@ -163,7 +164,7 @@ def _changed(
     type_oid: int,
     domain: int,
 ) -> Record:
-    """The row with one field changed, which may be in a row that it has."""
+    """A copy of the row with the field at `path` changed. The field can be in a nested row."""
     record = _opened(frame, name, row, row_type)
     place = _place(record, name, path[0])
     field_type = record.types[place]
@@ -174,7 +175,7 @@ def _changed(
         made[place] = _changed(frame, path[0], record[place], field_type, path[1:], value, type_oid, domain)
     else:
         made[place] = converted(value, type_oid, field_type, typmod, frame.context)
-    if columns:  # the new value has passed no domain
+    if columns:  # the new value is not checked against a domain
         columns[place] = OutputColumn(ColumnId(0), path[0], field_type, typmod)
     changed = record.with_values(made, columns)
     frame.host.routines.field_domains.check_field(
@@ -195,7 +196,7 @@ def _field(frame: Frame, target: Target) -> tuple[Any, int]:
 
 
 async def _assign_elements(frame: Frame, target: Target, fragment: Fragment) -> None:
-    """array[i] := value, also of an array in a row."""
+    """Execute `array[i] := value`, where the array can be a field of a row."""
     before, array_type = _field(frame, target)
     element = oids.JSONB if array_type == oids.JSONB else part_of(array_type)
     if not element:
@@ -235,7 +236,7 @@ def _field_collation(column: OutputColumn) -> str:
 
 
 def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequence[Any] | None) -> None:
-    """A result row into the targets of INTO or of a loop; None: NULLs."""
+    """Assign a result row to the targets of INTO or of a loop. None assigns NULLs."""
     targets = into.targets
     if len(targets) == 1 and not targets[0].fields:
         variable = frame.body.variables[targets[0].slot]
@@ -264,12 +265,12 @@ def _uneven(frame: Frame) -> None:
 
 
 def rows_for(frame: Frame, into: Into) -> int:
-    """How many rows INTO takes of a query: a second one only where that is a fault."""
+    """The number of rows that INTO fetches: two only if a second row must be reported."""
     return 2 if into.strict or is_on(frame.host.settings, "too_many_rows") else 1
 
 
 def put_into(frame: Frame, into: Into, found: Rows, *, changes: bool) -> None:
-    """The row of a statement with INTO. Raises: P0002 and P0003 as STRICT, or a change of several rows, demands."""
+    """Assign a statement's row to INTO. Raises: P0002 or P0003 under STRICT, P0003 if DML returns several rows."""
     if not found.rows and into.strict:
         raise QueryError("query returned no rows", "P0002")
     if len(found.rows) > 1:

@@ -1,7 +1,8 @@
-"""Calls of routines in a session: from expressions, by CALL and by DO.
+"""Runs routines in a session: function calls from expressions, triggers, CALL and DO.
 
-A volatile function's statements each see what is committed when they begin, and the statement around them goes on with
-the snapshot that it had. A stable or immutable function sees what that statement sees.
+Each statement of a volatile function sees what is committed when it starts, and the calling statement then continues
+with its original snapshot. A stable or immutable function uses the calling statement's snapshot.
+
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, ExecuteDoStmt).
 """
 
@@ -56,29 +57,29 @@ from shardforge.sql.types.values import Record
 from shardforge.txn.read_views import BodyView
 
 DEPTH_MAX: Final = 1000
-"""Calls inside calls."""
+"""Maximum nesting depth of calls."""
 CONTEXT_MAX: Final = 10_000
-"""A call stack names no further bodies after this many characters."""
+"""Length in characters after which a reported call stack is truncated."""
 BODIES_MAX: Final = 500
 Resume = Callable[[], Awaitable[Any]]
 MakeCursor = Callable[[str, Any, bool, Any], Any]
 
 
 class Bodies:
-    """The compiled bodies of a node, by their uses and scopes; the least recently used go first."""
+    """A node's LRU cache of compiled bodies, keyed by use and scope."""
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[tuple[Any, ...], Compiled] = OrderedDict()
 
     def get(self, key: tuple[Any, ...]) -> Compiled | None:
-        """The body, now the most recently used."""
+        """Return a cached body, and mark it as the most recently used."""
         found = self._bodies.get(key)
         if found is not None:
             self._bodies.move_to_end(key)
         return found
 
     def put(self, key: tuple[Any, ...], body: Compiled) -> None:
-        """Keep a body."""
+        """Cache a body, evicting the least recently used one if the cache is full."""
         self._bodies[key] = body
         if len(self._bodies) > BODIES_MAX:
             self._bodies.popitem(last=False)
@@ -86,7 +87,7 @@ class Bodies:
 
 @dataclass(frozen=True, slots=True)
 class Procedure:
-    """A CALL, bound; `columns` are None for a procedure without OUT parameters."""
+    """A bound CALL. `columns` is None for a procedure without OUT parameters."""
 
     routine: Routine
     bound: ProcedureCall
@@ -102,21 +103,21 @@ class Routines:
         self._bodies = bodies
         self.make_cursor = make_cursor
         self.loops: list[Any] = []
-        """The cursors of the FOR loops that run."""
+        """The cursors of the running FOR loops."""
         self.python = Interpreter(enabled=host.runs_python)
         self._languages = {"sql": run_sql, "plpgsql": self._run_plpgsql, PYTHON: self._run_python}
         self._frames: list[Frame] = []
-        """The bodies that run, outermost first."""
+        """The frames of the running bodies, outermost first."""
         self.field_domains = FieldDomains(host)
         self.bound: RoutineIndex | None = None
-        """The routines as the running statement was bound to them. It calls these, whatever others commit meanwhile."""
+        """The routines that the running statement was bound to. It calls these regardless of concurrent commits."""
         self.trigger_depth = 0
-        """How many triggers run inside each other."""
+        """The current nesting depth of triggers."""
         self._portals = 0
 
     @property
     def running(self) -> bool:
-        """Whether a statement is one of a body."""
+        """Whether a routine body is running."""
         return bool(self._frames)
 
     @property
@@ -130,7 +131,7 @@ class Routines:
         return tuple([routine for routine in running if routine is not None and routine.security_definer])
 
     def call_stack(self) -> str:
-        """Where each running body stands, innermost first, as PG_CONTEXT shows it."""
+        """The current position in each running body, innermost first, as PG_CONTEXT shows it."""
         places, length = [], 0
         for frame in reversed(self._frames):
             places.append(where(frame))
@@ -140,21 +141,21 @@ class Routines:
         return "\n".join(places)
 
     def locate(self, error: DatabaseError) -> None:
-        """Add the call stack to an error. The first call counts, so an error that is raised again keeps its origin."""
+        """Add the call stack to an error. Only the first call has an effect, so a re-raised error keeps its origin."""
         if error.has_call_stack:
             return
         error.has_call_stack = True
-        error.position = 0  # it is not a place in the client's text
+        error.position = 0  # it does not refer to the client's text
         error.context = f"{error.context}\n{self.call_stack()}".strip()
         if has_stored_types(error):
             name_types(error, self._host.catalog, self._host.search_path)
 
     def forget_portals(self) -> None:
-        """Number the cursors without a name from 1 again."""
+        """Restart the numbering of unnamed cursors at 1."""
         self._portals = 0
 
     def portal_name(self) -> str:
-        """A name for a cursor that was given none."""
+        """Generate a name for an unnamed cursor."""
         self._portals += 1
         return f"<unnamed portal {self._portals}>"
 
@@ -166,7 +167,7 @@ class Routines:
         return BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
 
     def _kept(self, routine: Routine, use: object, make: Callable[[BindEnvironment], Compiled]) -> Compiled:
-        """The routine's body for one use. It is made anew if the routine or what its declarations name has changed."""
+        """The cached body for one use. It is recompiled if the routine or a dependency of its declarations changed."""
         host = self._host
         key = (use, host.scope(), host.settings.get("plpgsql.variable_conflict"), host.settings.backslashes_escape)
         found = self._bodies.get(key)
@@ -193,12 +194,12 @@ class Routines:
 
     def call(self, use: Use, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression."""
-        self._host.context()  # it is brought up to date
+        self._host.context()  # refresh the context
         function = self._computing(use)
         return wait_here(self._called(use, values)) if function is None else function(values)
 
     def _computing(self, use: Use) -> Computing | None:
-        """A function in SQL that only computes, ready for any values. The audit log needs the ordinary call."""
+        """The fast path for an SQL function that is a pure computation. Auditing requires the general path."""
         routine = self._routine(use.oid)
         if routine.language != "sql" or self._host.settings.audit is not None or _differs(routine):
             return None
@@ -208,9 +209,12 @@ class Routines:
         return partial(self._computed, body, body.expression, self._host.context().eval)
 
     def _computed(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
-        """The value of a body that only computes. It needs no statement, and a frame only to be named in an error."""
+        """Evaluate a body that is a pure computation.
+
+        It needs no statement, and a frame only for an error's context.
+        """
         try:
-            if plan.needs and self._host.access is not None:  # a name may need its schema
+            if plan.needs and self._host.access is not None:  # a qualified name can require USAGE on its schema
                 self._host.access.check(plan.needs)
             return plan.function((), Given(evaluation, values))
         except RecursionError:
@@ -226,7 +230,7 @@ class Routines:
             raise
 
     def call_lazily(self, use: Use, argument: Callable[[int], Any]) -> Any:
-        """`call` for a function that is not strict; a body of one expression computes the arguments that it needs."""
+        """Like `call`, for a non-strict function. A single-expression body evaluates only the arguments it needs."""
         routine, arguments = self._routine(use.oid), Arguments(argument, len(use.arg_types))
         plan = self._body(routine, use).expression if routine.language == "sql" else None
         if plan is None:
@@ -239,7 +243,10 @@ class Routines:
             raise too_deep() from None
 
     def query(self, text: str) -> tuple[Sequence[OutputColumn], Iterable[Sequence[Any]]]:
-        """The columns and rows of a query that a built-in function runs. Raises: 0A000 if it would change something."""
+        """Run a query for a built-in function, and return its columns and rows.
+
+        Raises: 0A000 unless it is read-only.
+        """
         name = self.call(Use(OPEN_QUERY, (oids.TEXT,), oids.TEXT), (text,))
         cursor = self._host.cursors.pop(name)
         try:
@@ -255,13 +262,13 @@ class Routines:
         return found.columns, _taken(wait_here(found.forward(count))) if count > 0 else ()
 
     def in_field_domains(self, row: Record, type_oid: int) -> None:
-        """Check the fields of a row that a function has made against their domains. Raises: 23502, 23514."""
+        """Check the fields of a row that a function built against their domains. Raises: 23502, 23514."""
         self.field_domains.check(row, type_oid)
 
     def call_on_demand(self, use: Use, values: Sequence[Any]) -> Iterator[Any]:
-        """The values of a function that returns a set, for a select list. The iterator has to be closed.
+        """Iterate over a set-returning function's values, for a select list. The iterator must be closed.
 
-        As in PostgreSQL, the last query of a function in SQL runs only as far as its rows are taken.
+        As in PostgreSQL, the last query of an SQL function runs only as far as its rows are consumed.
         """
         self._host.context()
         routine = self._routine(use.oid)
@@ -285,7 +292,7 @@ class Routines:
         return await self._in_body(routine, partial(self._call, routine, use, values, on_demand))
 
     async def _in_body(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
-        """A call with the snapshot, the role and the settings of the routine's body."""
+        """Run a call with the snapshot, role and settings of the routine's body."""
         view = BodyView(self._host.transaction(), stable=routine.volatility != "v")
         view.enter()
         try:
@@ -294,14 +301,14 @@ class Routines:
             view.leave()
 
     async def _as_declared(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
-        """A call with what the routine's SET clauses say, and as its owner if it is SECURITY DEFINER."""
+        """Run a call with the routine's SET clauses applied, and as its owner if it is SECURITY DEFINER."""
         settings = self._host.settings
         owner = self._host.catalog.role_by_id(routine.owner) if routine.security_definer else None
         try:
             with settings.acting_as(owner), settings.for_call(routine.settings):
                 return await call()
         finally:
-            self._host.context()  # names are looked up as before
+            self._host.context()  # restore the caller's name resolution
 
     async def _call(self, routine: Routine, use: Use, values: Sequence[Any], on_demand: bool) -> Any:
         frame = Frame(self._body(routine, use), self._host, self._host.context().eval, tuple(values))
@@ -315,7 +322,7 @@ class Routines:
         return mapped(partial(_in_domains, frame), value) if body.returns_set else _in_domains(frame, value)
 
     async def run(self, frame: Frame, resume: Resume | None = None) -> Any:
-        """Run a body, or `resume` one that is suspended: its value, or its rows when it returns a set."""
+        """Run a body, or `resume` a suspended one. Returns its value, or its rows if it returns a set."""
         self._frames.append(frame)
         bound, self.bound = self.bound, None
         try:
@@ -337,7 +344,7 @@ class Routines:
 
     async def _run_python(self, frame: Frame) -> Any:
         if frame.body.routine is not None and frame.body.routine.volatility == "v":
-            self._host.note_irreversible()  # it may act on the world outside the database
+            self._host.note_irreversible()  # it can have effects outside the database
         body, found = frame.body, await self.python.call(frame)
         if body.returns_set:
             return [as_result(frame, item) for item in found or ()]
@@ -347,7 +354,7 @@ class Routines:
         body = frame.body
         assert body.block is not None, "a body in PL/pgSQL is a block"
         frame.values[body.found] = False
-        if body.checked and (body.returns_set or body.outputs):  # their NULLs are checked when they are given
+        if body.checked and (body.returns_set or body.outputs):  # their NULLs are checked on assignment
             frame.result_domains = (body.checked[0].domain,)
         if body.returns_set:
             results = frame.results = HeldRows(self._host.account)
@@ -370,7 +377,7 @@ class Routines:
     # ---- triggers --------------------------------------------------------------------------------
 
     async def applies(self, trigger: Trigger, event: Event) -> bool:
-        """Whether a trigger's WHEN holds."""
+        """Whether a trigger's WHEN condition is true."""
         if trigger.condition is None:
             return True
         frame = self._trigger_frame(trigger, event)
@@ -378,7 +385,7 @@ class Routines:
         return await truth_of(frame, frame.body.condition)
 
     async def fire(self, trigger: Trigger, event: Event) -> Any:
-        """Run a trigger's function: the row that goes on, None for none."""
+        """Run a trigger's function. Returns the row with which the operation proceeds, or None."""
         view = BodyView(self._host.transaction(), stable=False)
         view.enter()
         self.trigger_depth += 1
@@ -418,7 +425,7 @@ class Routines:
                 yield
         finally:
             self.trigger_depth -= 1
-            self._host.context()  # names are looked up as before
+            self._host.context()  # restore the caller's name resolution
 
     # ---- procedures ------------------------------------------------------------------------------
 
@@ -439,7 +446,7 @@ class Routines:
         return Procedure(routine, bound, columns or None, environment.needs.listed())
 
     async def call_procedure(self, procedure: Procedure, params: Sequence[Any], *, atomic: bool) -> Any:
-        """CALL: the row of OUT parameters."""
+        """Execute CALL, and return the row of OUT parameters."""
         if self._host.access is not None:
             self._host.access.check(procedure.needs)
         routine, context = procedure.routine, self._host.context()
@@ -464,7 +471,7 @@ class Routines:
         return tuple(result)
 
     async def call_within(self, frame: Frame, fragment: Fragment) -> None:
-        """CALL in a body: OUT parameters go into the variables that are given for them."""
+        """Execute CALL inside a body, and assign OUT parameters to the variables passed for them."""
         statement = checked(parse(fragment.text)[0])
         check_volatility(frame, statement)
         node = statement.node["CallStmt"]["funccall"]
@@ -517,14 +524,14 @@ def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> C
 
 
 def _meant(type_oid: int, given: Sequence[tuple[int, int]]) -> int:
-    """The actual type of a parameter in a call; `given` are the arguments' types beside the declared ones."""
+    """The actual type of a parameter in a call. `given` has (actual type, declared type) for each argument."""
     if type_oid not in polymorphic.TYPES:
         return type_oid
     return polymorphic.enforce([own for own, _ in given], [declared for _, declared in given], type_oid)[1]
 
 
 def _taken(rows: Sequence[Any]) -> list[Any]:
-    """The rows of a cursor's move as a list, which needs no closing."""
+    """Copy the rows fetched from a cursor into a list, which needs no closing."""
     taken: list[Any] = Pile()
     try:
         for batch in batches_of(rows):
@@ -536,7 +543,7 @@ def _taken(rows: Sequence[Any]) -> list[Any]:
 
 
 def _differs(routine: Routine) -> bool:
-    """Whether it runs with other settings, or as another role, than its caller."""
+    """Whether a routine runs with different settings or a different role than its caller."""
     return routine.security_definer or bool(routine.settings)
 
 
@@ -552,7 +559,7 @@ def _as_result(frame: Frame, value: Any, type_oid: int) -> Any:
 
 
 def _in_domains(frame: Frame, value: Any) -> Any:
-    """A result that keeps to the rules of the domains that are declared for it. Raises: 23502, 23514."""
+    """Check a result against its declared domains. Raises: 23502, 23514."""
     checked, known = frame.body.checked, dict(enumerate(frame.result_domains))
     if not frame.body.fields or (frame.body.routine is not None and frame.body.routine.result_domain):
         return in_domain(frame, checked[0], value, known.get(0, 0))

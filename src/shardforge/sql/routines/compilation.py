@@ -1,4 +1,4 @@
-"""From a routine's definition to a body that can run.
+"""Compiles a routine's definition into a runnable body.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (do_compile), src/backend/executor/functions.c.
 """
@@ -42,11 +42,11 @@ from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
 from shardforge.sql.types.boolean import parse_bool
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 
 def name_in_contexts(routine: Routine, environment: BindEnvironment) -> str:
-    """The routine as the contexts of errors name it. Like PostgreSQL, only a body in SQL goes without its types."""
+    """The routine's name in error contexts. As in PostgreSQL, only SQL functions omit their argument types."""
     if routine.language == "sql":
         return f'"{routine.name}"'
     catalog, path = environment.catalog, environment.search_path
@@ -58,7 +58,7 @@ def name_in_contexts(routine: Routine, environment: BindEnvironment) -> str:
 
 
 class Types:
-    """Types as declarations write them."""
+    """Resolves the types in variable declarations, including %TYPE and %ROWTYPE."""
 
     def __init__(self, environment: BindEnvironment, variables: Sequence[Variable]) -> None:
         self._environment = environment
@@ -69,13 +69,13 @@ class Types:
         return collation_named(self._environment.catalog, name, self._environment.search_path)
 
     def __call__(self, written: str, names: Names) -> Declared:
-        """The meaning of a type. Raises: 42704 and its kin."""
+        """Resolve a type as written in a declaration. Raises: 42704 and related errors."""
         tokens = scan(written)
         for mark, word, following in zip(tokens, tokens[1:], tokens[2:], strict=False):
             if mark.is_sign("%") and word.is_word("type", "rowtype") and following.kind != "end":
                 if not (following.is_sign("[") or following.is_word("array")):
                     raise QueryError(f'syntax error at or near "{following.text}"', "42601")
-                parse_type_name(f"int {written[word.end :]}")  # the bounds mean nothing, but must be well-formed
+                parse_type_name(f"int {written[word.end :]}")  # the bounds are ignored, but must be well-formed
                 element = self(written[: word.end], names)
                 array = array_type(self._environment.catalog, WrittenType(element.oid, element.typmod, element.domain))
                 return Declared(*array, element.collation)
@@ -108,7 +108,7 @@ class Types:
         return composite
 
     def column_type(self, parts: Sequence[str]) -> Declared:
-        """The type of `table.column%TYPE`. Raises: 42703 and its kin."""
+        """The type of `table.column%TYPE`. Raises: 42703 and related errors."""
         if len(parts) < 2:
             raise QueryError(f'variable "{parts[0]}" does not exist', "42704")
         relation = self._environment.catalog.row_type(self._relation(parts[:-1]))
@@ -119,14 +119,14 @@ class Types:
 
 
 def _like(column: Column) -> Declared:
-    """The type of a column. A text keeps the column's collation, whichever the routine's arguments have."""
+    """The type of a column. A string keeps the column's collation, regardless of the routine's arguments."""
     has_default = collatable(column.type_oid) and column.type_oid != oids.NAME
     collation = column.collation or ("default" if has_default else "")
     return Declared(column.type_oid, column.typmod, column.domain, collation)
 
 
 def _declare(parameters: Sequence[Parameter], types: Sequence[int], names: Names) -> tuple[list[Variable], list[int]]:
-    """(variables, slots of OUT parameters): what is given comes first, in its order."""
+    """Declare the parameters as variables, inputs first and in order. Returns (variables, slots of OUT parameters)."""
     variables: list[Variable] = []
     slots: dict[int, int] = {}
     given = [place for place, p in enumerate(parameters) if p.mode in INPUT_MODES]
@@ -159,14 +159,14 @@ def _result(
 
 
 def _source_of(routine: Routine, settings: BindSettings) -> str:
-    """A body with its backslashes read as the routine's SET clause or the session says."""
+    """The body's source, with backslashes interpreted according to its SET clause or the session's setting."""
     name = "standard_conforming_strings"
     is_off = not parse_bool(dict(routine.settings).get(name) or settings.get(name) or "on")
     return with_escapes(routine.source) if is_off and not routine.standard_body else routine.source
 
 
 def compiled(routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment) -> Compiled:
-    """The routine for arguments of these types. Raises: 42601 and its kin."""
+    """Compile the routine for arguments of these types. Raises: 42601 and related errors."""
     if routine.language in OF_SYMBOLS:
         routine = replace(routine, language="sql", source=call_of(routine))
     definition = stored_definition(routine.bindings)
@@ -187,7 +187,7 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
     )
     if routine.result_domain:
         body.checked = (Variable("", result, domain=routine.result_domain),)
-    elif fields and routine.language != "plpgsql":  # there the variables are checked
+    elif fields and routine.language != "plpgsql":  # PL/pgSQL checks them on assignment
         body.checked = tuple(variables[slot] for slot in outputs)
     if not any(variable.domain for variable in body.checked):
         body.checked = ()
@@ -206,11 +206,11 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
 
 
 def compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
-    """The routine for one call, with that call's collation and column definition list."""
+    """Compile the routine for one call, with that call's collation and column definition list."""
     body = compiled(_in_domain(routine, use.domain), use.arg_types, use.result_type, environment)
-    if use.domain:  # errors name the declared types
+    if use.domain:  # errors show the declared types
         body.name = name_in_contexts(routine, environment)
-    # PostgreSQL binds a body in standard SQL when it is created, so no call changes its collations.
+    # PostgreSQL binds an SQL-standard body at creation, so a call cannot change its collations.
     if not routine.standard_body and any(map(collatable, use.arg_types)):
         body.collation = use.collation
     pairs = zip(use.columns, use.column_domains, strict=False)
@@ -224,7 +224,7 @@ def compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Co
 
 
 def _in_domain(routine: Routine, element: int) -> Routine:
-    """A polymorphic routine as if it had been declared for a domain (0: none)."""
+    """A polymorphic routine as if it had been declared with the domain `element` (0 for none)."""
     if not element:
         return routine
     parameters = tuple(replace(p, domain=p.domain or declared_domain(p.type_oid, element)) for p in routine.parameters)
@@ -233,7 +233,7 @@ def _in_domain(routine: Routine, element: int) -> Routine:
 
 
 def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: BindSettings) -> None:
-    """Parse a body in PL/pgSQL into `body`."""
+    """Parse PL/pgSQL source into `body`."""
     body.variables.append(Variable("found", oids.BOOL))
     body.changes_current = ("current", "of") in pairwise(words(source))
     names.slots["found"] = body.found = len(body.variables) - 1

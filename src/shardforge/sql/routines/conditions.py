@@ -1,4 +1,4 @@
-"""Names of errors in PL/pgSQL, such as unique_violation.
+"""Maps PL/pgSQL condition names, such as unique_violation, to SQLSTATEs.
 
 Source: PostgreSQL 15, src/backend/utils/errcodes.txt.
 """
@@ -30,7 +30,7 @@ def standard_states() -> frozenset[str]:
 
 
 def states_of(name: str) -> tuple[str, ...]:
-    """The SQLSTATEs that a name stands for. Raises: 42704."""
+    """The SQLSTATEs of a condition name. Raises: 42704."""
     states = _states().get(name)
     if states is None:
         raise QueryError(f'unrecognized exception condition "{name}"', "42704")
@@ -38,12 +38,12 @@ def states_of(name: str) -> tuple[str, ...]:
 
 
 def checked_state(text: str) -> str:
-    """A SQLSTATE as it was written. Raises: 42601."""
+    """Validate a SQLSTATE literal. Raises: 42601."""
     if not _SQLSTATE.fullmatch(text):
         raise QueryError("invalid SQLSTATE code", "42601")
     return text
 
 
 def matches(state: str, states: frozenset[str]) -> bool:
-    """Whether an error is one of these; a state that ends in 000 stands for its class."""
+    """Whether `state` matches one of `states`. A state that ends in 000 matches its whole class."""
     return state in states or f"{state[:2]}000" in states

@@ -1,4 +1,4 @@
-"""Values from one type to another, as an assignment in PL/pgSQL does: by an assignment cast, else through text.
+"""Converts values between types as PL/pgSQL assignment does: by an assignment cast, or else through text.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_cast_value, convert_value_to_string).
 """
@@ -33,7 +33,7 @@ class Given:
 
 
 def cast(scope: Scope, expression: Expression, target: int, typmod: int) -> Expression:
-    """`expression` as a value for a variable of that type."""
+    """Cast `expression` for assignment to a variable of type `target`."""
     made = coerce_to_target(scope, expression, target, typmod, ASSIGNMENT)
     return coerce_typmod(IoCast(expression, target), typmod, ASSIGNMENT, scope) if made is None else made
 
@@ -47,7 +47,7 @@ def _function(source: int, target: int, typmod: int) -> Function:
 
 
 def converted(value: Any, source: int, target: int, typmod: int, context: EvalContext) -> Any:
-    """A value of one type as another. Raises what the cast raises."""
+    """Convert a value from type `source` to `target`. Raises any error of the cast."""
     if value is None or (source == target and typmod < 0) or target == oids.RECORD:
         return value
     if isinstance(value, Record) and is_row_type(target):
@@ -56,7 +56,7 @@ def converted(value: Any, source: int, target: int, typmod: int, context: EvalCo
 
 
 def as_row(value: Record | None, fields: Sequence[tuple[str, int, int]], context: EvalContext) -> Record:
-    """A row with these fields, filled by position; what is missing is NULL."""
+    """Convert to a row with these fields, matched by position. Missing fields are NULL."""
     given: Sequence[Any] = () if value is None else value
     types = () if value is None else value.types
     made = [
@@ -67,7 +67,7 @@ def as_row(value: Record | None, fields: Sequence[tuple[str, int, int]], context
 
 
 def shown(value: Any, type_oid: int, context: EvalContext) -> str:
-    """A value as its type writes it; `<NULL>` as RAISE shows it."""
+    """A value's text output. NULL is `<NULL>`, as in RAISE."""
     if value is None:
         return "<NULL>"
     return value if type_oid == oids.TEXT else output_function(type_oid, context.settings)(value)

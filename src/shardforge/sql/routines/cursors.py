@@ -1,6 +1,7 @@
-"""Cursors of a body: OPEN, FETCH, MOVE, CLOSE. They are the session's, so that a caller can go on with them.
+"""Implements OPEN, FETCH, MOVE and CLOSE in PL/pgSQL. Cursors belong to the session, so a caller can keep using them.
 
-A cursor gives the rows as they were when it was opened. They are read then, unless reading has side effects.
+A cursor returns the rows as of its opening. They are all read at that time, unless reading them has side effects.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_open, exec_stmt_fetch).
 """
 
@@ -64,7 +65,7 @@ def _cursor(frame: Frame, slot: int) -> Any:
 
 
 async def fetch(frame: Frame, statement: syntax.Fetch) -> Rows:
-    """How many rows a FETCH takes or a MOVE passes, and the first row of a FETCH."""
+    """Execute FETCH or MOVE. Returns the row count, and for FETCH the first row."""
     cursor = _cursor(frame, statement.slot)
     count: int | None = 1
     if statement.count is not None:

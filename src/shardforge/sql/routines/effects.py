@@ -1,9 +1,9 @@
-"""Derives the effects of a user's function from its body (`bind/effects.py`).
+"""Derives the effects (`bind/effects.py`) of a user-defined function from its body.
 
-Functions are volatile by default, and many of them only compute. Such a function must not make its statement run row
-by row. The body is parsed and not bound, so a call stands for all functions of its name, in any schema.
+Functions are volatile by default, yet many are pure computations. Such a function should not force its statement to run
+row by row. The body is parsed but not bound, so a call is assumed to reach every function of that name in any schema.
 
-Invariant: the summary errs on the safe side. What the text does not show has every effect.
+Invariant: the summary is conservative. Anything that cannot be determined from the text has every effect.
 """
 
 from __future__ import annotations
@@ -46,18 +46,18 @@ from shardforge.sql.types import oids
 OUTLINES_MAX: Final = 2000
 
 _BEHIND_A_RELATION: Final = UNKNOWN & ~(SETTING | IRREVERSIBLE)
-"""A relation may have a definition, policies or triggers that call any function."""
+"""The effects assumed for a relation, whose definition, policies or triggers can call any function."""
 _CHANGES: Final = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 _DATA_STATEMENTS: Final = ("SelectStmt", *_CHANGES)
 _STORED_NAME: Final = re.compile(rf"{STORED_ROUTINE.partition('.')[2]}(\d+)_")
 _READERS: Final = ("connectby", "crosstab", "database_to_xml", "schema_to_xml", "table_to_xml")
-"""The beginnings of the names of stable built-in functions that read tables."""
+"""Name prefixes of the stable built-in functions that read tables."""
 _OPAQUE: Final = (syntax.Dynamic, syntax.Open, syntax.Fetch, syntax.Close, syntax.EndTransaction)
 
 
 @dataclass(slots=True)
 class _Outline:
-    """What the text of a body shows, without a catalog."""
+    """What can be determined from the text of a body, without a catalog."""
 
     own: Effects = 0
     """The effects of its statements, without those of their calls."""
@@ -80,7 +80,7 @@ class _Outline:
                 self.selected.update(part["String"]["sval"] for part in inner[key == "fields" :] if "String" in part)
 
     def add_type(self, name: Node) -> int:
-        """Note a type, and return its oid if it is built in. Any other may be a domain, whose checks call anything."""
+        """Record a type, and return its oid if built in. Any other might be a domain whose checks call any function."""
         oid = _built_in_types().get(name["names"][-1]["String"]["sval"], 0)
         if not oid:
             self.own |= _BEHIND_A_RELATION
@@ -88,14 +88,14 @@ class _Outline:
 
 
 class _Declarations:
-    """Stands in for the catalog while the parser reads declarations."""
+    """Replaces the catalog while the parser reads declarations."""
 
     def __init__(self, outline: _Outline) -> None:
         self._outline = outline
 
     def __call__(self, written: str, names: Names) -> Declared:
         del names
-        if "%" in written:  # only the catalog knows what %TYPE stands for
+        if "%" in written:  # resolving %TYPE needs the catalog
             self._outline.own |= _BEHIND_A_RELATION
             return Declared(oids.RECORD, -1)
         return Declared(self._outline.add_type(parse_type_name(written)) or oids.RECORD, -1)
@@ -105,7 +105,7 @@ class _Declarations:
 
 
 def effects_of(routine: Routine, routines: RoutineIndex) -> Effects:
-    """The effects of a call of the routine, with those of all that it may call."""
+    """The effects of a call of the routine, including those of everything that it might call."""
     if routine.volatility == "i" and routine.aggregate is None:
         return 0
     found = 0
@@ -113,7 +113,7 @@ def effects_of(routine: Routine, routines: RoutineIndex) -> Effects:
     while waiting:
         yield_point()
         caller, is_fresh = waiting.pop()
-        is_fresh |= caller.volatility == "v"  # it takes new snapshots, and all that it calls reads by them
+        is_fresh |= caller.volatility == "v"  # it takes new snapshots, which its callees also use
         own, callees = _direct(caller, routines)
         found |= own | READS if is_fresh and own & SNAPSHOT else own
         for callee in callees:
@@ -126,11 +126,11 @@ def effects_of(routine: Routine, routines: RoutineIndex) -> Effects:
 
 
 def require_query(node: Node, routine: Routine) -> None:
-    """Hold a function that is not volatile to its promise. Raises: 0A000 unless the statement only reads."""
+    """Enforce that a non-volatile function is read-only. Raises: 0A000 unless the statement only reads."""
     ((kind, inner),) = node.items()
     if kind != "SelectStmt" or "intoClause" in inner:
         raise _not_allowed(kind.removesuffix("Stmt").upper() if kind in _CHANGES else "this statement")
-    may_lock = routine.language == "sql" and routine.returns_set  # PostgreSQL inlines these, and then checks nothing
+    may_lock = routine.language == "sql" and routine.returns_set  # PostgreSQL inlines these, skipping the check
     for key, value in _entries(inner):
         if key in _CHANGES:
             raise _not_allowed("SELECT")
@@ -144,14 +144,14 @@ def _not_allowed(command: str) -> QueryError:
 
 
 def _direct(routine: Routine, routines: RoutineIndex) -> tuple[Effects, list[Routine]]:
-    """The effects of a routine without those of the users' routines that it may call, and these routines."""
+    """A routine's own effects, and the user-defined routines that it might call."""
     found, numbered = 0, list(routine.uses.others) if routine.uses else []
     callees: list[Routine] = []
     if routine.aggregate is not None:
         numbered += (routine.aggregate.transition, routine.aggregate.final)
     else:
         outline = _outline(routine.language, routine.source, tuple(one.name for one in routine.parameters))
-        if routine.volatility == "v":  # any other promises to change nothing itself, and keeps its caller's snapshot
+        if routine.volatility == "v":  # otherwise it is read-only, and uses its caller's snapshot
             found = COUNTED | outline.own
             if routine.result_domain or any(one.domain for one in routine.parameters):
                 found |= _BEHIND_A_RELATION
@@ -185,7 +185,7 @@ def _outline(language: str, source: str, parameters: tuple[str, ...]) -> _Outlin
             _add_plpgsql(outline, source, parameters)
         else:
             outline.own = UNKNOWN
-    except DatabaseError, RecursionError:  # the parser may need the types that only the catalog knows
+    except DatabaseError, RecursionError:  # parsing can fail without the catalog's types
         outline.own = UNKNOWN
     return outline
 
@@ -236,7 +236,7 @@ def _built_in_types() -> dict[str, int]:
 
 @lru_cache(maxsize=OUTLINES_MAX)
 def _of_built_ins(name: str) -> Effects | None:
-    """The effects of the built-in functions of a name. None if there is none."""
+    """The combined effects of the built-in functions of this name, or None if there are none."""
     rows = pgdata.procs_named(name, pgdata.CORE | {pgdata.NEWER, *pgdata.extensions()})
     found = SNAPSHOT if name.startswith(_READERS) else 0
     for row in rows:

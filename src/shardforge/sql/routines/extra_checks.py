@@ -1,4 +1,4 @@
-"""The checks that `plpgsql.extra_errors` and `plpgsql.extra_warnings` switch on.
+"""Implements the checks that `plpgsql.extra_errors` and `plpgsql.extra_warnings` enable.
 
 Source: PostgreSQL 15, section 43.12.2.
 """
@@ -19,7 +19,7 @@ type Notice = Callable[[str, str, str], None]
 
 @lru_cache(maxsize=16)
 def checks_in(value: str) -> tuple[str, ...]:
-    """The checks that a value of these settings names. Raises: ValueError."""
+    """Parse a value of these settings into check names. Raises: ValueError."""
     names = tuple(name.strip() for name in value.lower().split(","))
     if names in (("all",), ("none",), ("",)):
         return CHECKS if names == ("all",) else ()
@@ -29,13 +29,13 @@ def checks_in(value: str) -> tuple[str, ...]:
 
 
 def is_on(settings: BindSettings, check: str) -> bool:
-    """Whether a check raises an error or warns."""
+    """Whether a check is enabled, as an error or as a warning."""
     errors, warnings = settings.get("plpgsql.extra_errors"), settings.get("plpgsql.extra_warnings")
     return check in checks_in(errors) or check in checks_in(warnings)
 
 
 def extra_check(settings: BindSettings, notice: Notice, check: str, finding: QueryError) -> None:
-    """Raise what a check has found, warn of it, or let it pass, as the settings say."""
+    """Raise a check's finding, report it as a warning, or ignore it, depending on the settings."""
     if check in checks_in(settings.get("plpgsql.extra_errors")):
         raise finding
     if check in checks_in(settings.get("plpgsql.extra_warnings")):

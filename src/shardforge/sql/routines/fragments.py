@@ -1,7 +1,10 @@
-"""SQL inside a body: bound over the body's variables when it is first reached, then kept while its dependencies hold.
+"""Binds and runs fragments: the SQL expressions and statements embedded in a routine body.
 
-An expression that needs no table is evaluated by itself. Everything else is a statement of the session, with the
-variables as its parameters. What depends on the fields of a `record` is bound again when the record has others.
+A fragment is bound over the body's variables when it is first reached, and its plan is cached while its dependencies
+are valid. An expression that needs no table is evaluated directly. Anything else runs as a statement of the session,
+with the variables as parameters. A fragment that uses the fields of a `record` is rebound when the record's shape
+changes.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_eval_expr, exec_simple_check_plan).
 """
 
@@ -43,14 +46,14 @@ from shardforge.sql.types.values import Record
 
 _PLAIN_SELECT = BARE_SELECT | {"targetList"}
 ANY_TYPE = (0, -1)
-"""For an expression whose own type is wanted."""
+"""The target type that leaves an expression's own type unchanged."""
 ONLY_COUNTED: Final = -2
-"""For how many rows of a statement are wanted: all are made, and nobody looks at them."""
+"""A row limit which means that all rows are produced, but only counted."""
 
 
 @dataclass(slots=True, eq=False)
 class Value:
-    """An expression that is evaluated by itself."""
+    """The plan of an expression that is evaluated directly."""
 
     function: Function
     type: int
@@ -58,7 +61,7 @@ class Value:
     needs: tuple[Need, ...]
     dependencies: Any = None
     is_pure: bool = False
-    """Whether it changes nothing. Its function is generated then, and takes the variables in place of a row."""
+    """Whether it has no side effects. If so, `function` is generated code that takes the variables instead of a row."""
     type_collation: str = ""
     """The collation of its domain."""
     domain: int = 0
@@ -67,37 +70,37 @@ class Value:
 
 @dataclass(slots=True, eq=False)
 class Query:
-    """A statement of the session."""
+    """The plan of a fragment that runs as a statement of the session."""
 
     prepared: Any
     shapes: dict[int, Shape]
     statement: Statement
     origins: dict[int, Sequence[Any]]
     domain: int = 0
-    """That of its only column, once it has run as an expression."""
+    """The domain of its only column, once it has run as an expression."""
 
     @property
     def dependencies(self) -> Any:
-        """What its plan has read of the catalog."""
+        """The catalog objects that its plan depends on."""
         return self.prepared.dependencies
 
 
 @dataclass(slots=True, eq=False)
 class Rows:
-    """The result of a statement. `count`: how many rows it returned or changed."""
+    """The result of a statement. `count` is the number of rows that it returned or changed."""
 
     columns: tuple[OutputColumn, ...]
     rows: Sequence[Any]
-    """They may be `HeldRows`, so `let_go` is due unless a query was asked for its first rows."""
+    """Can be `HeldRows`, so the caller must call `let_go`, unless it requested only a query's first rows."""
     count: int
     later: AsyncIterator[list[Any]] | None = None
-    """In place of `rows`, where they are wanted AS_FETCHED and fetching has side effects. It has to be closed."""
+    """Replaces `rows` if they were requested AS_FETCHED and fetching has side effects. It must be closed."""
     tag: str = ""
     """The command tag of a statement that returns no rows."""
 
 
 def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
-    """Whether the records that were looked into still have the fields that they had."""
+    """Whether the records whose fields the plan uses still have the same shape."""
     for slot, shape in plan.shapes.items():
         value = values[slot]
         if shape == UNCOLLATED:  # not `is`: compiled code copies a tuple of fixed length
@@ -109,7 +112,7 @@ def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
 
 
 def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
-    """The names in force at a place of the body that runs."""
+    """The names in scope for a fragment of the running body."""
     body = frame.body
     records = {slot: (v.names, v.types, v.collations) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
     columns = {slot: frame.values[slot].columns for slot in records}
@@ -141,7 +144,7 @@ def _bind_value(
     bound = found.expression
     type_oid, typmod = target
     rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
-    if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
+    if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields are matched by position
         shared = Shared(environment)
         scope = Scope(shared)
         if bound.type != type_oid and has_domains(environment.catalog, type_oid):
@@ -165,7 +168,7 @@ def _collated_row(function: Function, collations: tuple[str, ...], row: Any, con
 
 
 def _row_of_domains(function: Function, domains: tuple[int, ...], row: Any, context: Any) -> Record:
-    """A constructed row that knows which fields have passed their domains' rules, so that their NULLs pass again."""
+    """Build a row that records which fields passed their domain checks, so that their NULLs are not rechecked."""
     made: Record = function(row, context)
     columns = [
         OutputColumn(ColumnId(at), made.names[at], made.types[at], domain=domain, is_checked=True)
@@ -175,12 +178,12 @@ def _row_of_domains(function: Function, domains: tuple[int, ...], row: Any, cont
 
 
 def with_collations(value: Any, collations: tuple[str, ...]) -> Any:
-    """A value on its way into a variable. A row takes the collations of its fields along, as no type will tell them."""
+    """Attach field collations to a row that is about to be assigned, since its type does not carry them."""
     return value.collated(collations) if collations and isinstance(value, Record) else value
 
 
 def check_volatility(frame: Frame, statement: Statement) -> None:
-    """Raises: 0A000 if the frame's function is not volatile, and the statement is more than a query."""
+    """Raises: 0A000 if the frame's function is not volatile and the statement is not read-only."""
     routine = frame.body.routine
     if routine is not None and routine.volatility != "v":
         require_query(statement.node, routine)
@@ -194,7 +197,7 @@ def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Qu
 
 
 def _naming_domains(frame: Frame, statement: Statement) -> Statement:
-    """A query whose columns name their domains, if the body has a variable or a result that could take their NULLs."""
+    """Make a query report its columns' domains, if the body has a variable or result that checks domains."""
     body, select = frame.body, statement.node.get("SelectStmt")
     has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
     if select is None or not (body.checked or body.checked_fields or has_any):
@@ -209,7 +212,7 @@ def domain_of(fragment: Fragment) -> int:
 
 
 async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = ANY_TYPE) -> tuple[Any, int]:
-    """(value, type) of an expression; of `target`'s type unless it takes a query."""
+    """Evaluate an expression to (value, type). The value has type `target`, unless it required a query."""
     plan = fragment.plan
     if plan is None or not frame.host.holds(plan.dependencies) or (plan.shapes and not _fits(plan, frame.values)):
         plan = fragment.plan = _prepare_value(frame, fragment, target)
@@ -236,13 +239,13 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
 
 
 async def truth_of(frame: Frame, fragment: Fragment) -> bool:
-    """Whether a condition holds."""
+    """Whether a condition is true."""
     value, _ = await value_of(frame, fragment, (oids.BOOL, -1))
     return value is True
 
 
 async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Rows:
-    """Run a statement: its rows, no more than `most` of a query unless that is 0, AS_FETCHED or ONLY_COUNTED."""
+    """Run a statement. `most` limits a query's rows, unless it is 0, AS_FETCHED or ONLY_COUNTED."""
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
@@ -252,7 +255,7 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
         if source.keyed:
             host = frame.host
             plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
-            plan.dependencies.complete = False  # the user's rights have decided whether it reads the keys
+            plan.dependencies.complete = False  # reading the keys depends on the user's privileges
         source.plan = plan
     return await _run(frame, source, plan.prepared, tuple(frame.values), most)
 
@@ -264,7 +267,7 @@ def with_places(
     access: Access | None,
     prepare: Callable[..., Any],
 ) -> Any:
-    """A cursor's query, prepared with the keys of its rows if WHERE CURRENT OF can change them."""
+    """Re-prepare a cursor's query with its row keys, if it is updatable by WHERE CURRENT OF."""
     statement = prepared.parsed()
     query = with_keys(statement.node, catalog, search_path)
     if query is statement.node:
@@ -274,7 +277,7 @@ def with_places(
         keyed = prepare(replace(statement, node=query), prepared.parameter_types, prepared.variables, part=str(keys))
         if access is not None:
             access.check(keyed.needs)
-    except QueryError:  # it has aggregates, or its user may not read the keys
+    except QueryError:  # it has aggregates, or the user cannot read the keys
         return prepared
     return keyed
 
@@ -307,7 +310,7 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     if only_counted or prepared.kind != "select":
         most = 0
     elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
-        most = 0  # nobody can tell that they are read at once
+        most = 0  # reading them eagerly is unobservable
     outcome = frame.host.try_run(prepared, params)
     if outcome is not None and outcome.waits:
         outcome = await outcome.wait()
@@ -341,7 +344,7 @@ async def _count(batches: AsyncIterator[list[Any]]) -> int:
 
 
 async def _first_rows(batches: AsyncIterator[list[Any]], most: int) -> list[Any]:
-    """At least `most` rows, where there are so many."""
+    """Read at least `most` rows, or all of them if there are fewer."""
     found: list[Any] = []
     async for batch in batches:
         found += batch
@@ -351,7 +354,7 @@ async def _first_rows(batches: AsyncIterator[list[Any]], most: int) -> list[Any]
 
 
 async def text_of(frame: Frame, dynamic: Dynamic) -> tuple[str, list[Any], list[int]]:
-    """(statement, values of USING, their types). Raises: 22004 for no text."""
+    """Evaluate EXECUTE's (statement, USING values, their types). Raises: 22004 if the statement is NULL."""
     text, _ = await value_of(frame, dynamic.text, (oids.TEXT, -1))
     if text is None:
         raise QueryError("query string argument of EXECUTE is null", "22004")
@@ -361,7 +364,7 @@ async def text_of(frame: Frame, dynamic: Dynamic) -> tuple[str, list[Any], list[
 
 
 def _type_collation(frame: Frame, plan: Value | Query) -> str:
-    """The collation that an expression's type gives a parameter of EXECUTE. A column's or a clause's does not count."""
+    """The collation of an EXECUTE parameter. It comes only from the type, not from a column or COLLATE."""
     if isinstance(plan, Value):
         return plan.type_collation
     domain = frame.host.catalog.domain_by_id(plan.prepared.columns[0].domain)
@@ -370,7 +373,7 @@ def _type_collation(frame: Frame, plan: Value | Query) -> str:
 
 async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     text, values, types = await text_of(frame, dynamic)
-    # Of the body's names, the statement knows only the transition tables. Their rows follow the values of USING.
+    # Of the body's names, only transition tables are visible. Their rows are passed after the USING values.
     tables = Names()
     for name, (slot, row_type) in dynamic.text.names.all_relations().items():
         tables.relations[name] = len(values), row_type

@@ -1,4 +1,4 @@
-"""A body that can run, and one run of it."""
+"""Defines a compiled routine body (`Compiled`) and the state of one call of it (`Frame`)."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Compiled:
-    """A body, for arguments of certain types. Its fragments are bound later, and have their own dependencies."""
+    """A body compiled for specific argument types. Its fragments are bound later, with their own dependencies."""
 
     name: str
-    """As errors show it: `f(integer)`, `inline_code_block`, or `"f"` for a body in SQL."""
+    """The name in error contexts: `f(integer)`, `inline_code_block`, or `"f"` for an SQL body."""
     language: str
     variables: list[Variable]
     result: int
@@ -39,42 +39,42 @@ class Compiled:
     program: Any = None
     """The `Program` that runs the statements of `block`."""
     statements: list[Fragment] = field(default_factory=list)
-    """The statements of a body in SQL."""
+    """The statements of an SQL body."""
     fragments: list[Fragment] = field(default_factory=list)
-    """All SQL in a body in PL/pgSQL."""
+    """All SQL fragments of a PL/pgSQL body."""
     condition: Fragment | None = None
     """WHEN of a trigger."""
     routine: Routine | None = None
     found: int = -1
     """Slot of FOUND."""
     checked: tuple[Variable, ...] = ()
-    """Stand for the result, or for each field of its rows, where the rules of domains are to be checked."""
+    """Pseudo-variables for the result, or for each of its fields, if it has domains to check."""
     checked_fields: tuple[Variable, ...] = ()
-    """In PL/pgSQL, stand for the fields of a record that does not come from the OUT parameters, if one has a domain."""
+    """PL/pgSQL only: pseudo-variables for the fields of a record not built from OUT parameters, if any has a domain."""
     changes_current: bool = False
-    """Whether it says WHERE CURRENT OF, so that its cursors have to know the keys of their rows."""
+    """Whether it contains WHERE CURRENT OF, so that its cursors must track the keys of their rows."""
     preferred: str = ""
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
     collation: str | None = None
-    """The collation of its arguments: "" for the default one, and None if no argument is a text."""
+    """The collation of its arguments: "" for the default, and None if no argument is a string."""
     returns: list[Return] = field(default_factory=list)
-    """Every RETURN of a body in PL/pgSQL."""
+    """Every RETURN of a PL/pgSQL body."""
     shadowing: list[str] = field(default_factory=list)
-    """The variables that are declared with a name that is in use around them."""
+    """The variables that shadow a name of an enclosing scope."""
     expression: Value | None = None
-    """The body of a function in SQL, if that is one expression."""
+    """The body of an SQL function, if it is a single expression."""
     only_computes: bool = False
     """Whether that expression reads nothing, changes nothing and calls no routine, so that it needs no statement."""
     fitting: Any = None
-    """The columns of the last statement, once they have been found to make the result."""
+    """The columns of the last statement, once they have been validated against the result type."""
     definition: Routine | None = None
-    """The descriptor that it was compiled from, if it is kept."""
+    """The descriptor that it was compiled from, if it is cached."""
     dependencies: Any = None
-    """What its declarations and its `expression` have read of the catalog."""
+    """The catalog objects that its declarations and its `expression` depend on."""
 
 
 class Frame:
-    """One run. `values` are those of the variables, by slot."""
+    """The state of one call. `values` holds the variables' values, by slot."""
 
     __slots__ = (
         "_names",
@@ -105,29 +105,31 @@ class Frame:
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
         self.given = Given(context, self.values)
         self.ready: dict[Fragment, Function] = {}
-        """The expressions that may be called without a check: they change nothing, and give the type that is wanted."""
+        """Expressions that can be called without revalidation: they have no side effects, and return the
+        target type.
+        """
         self._names: object = None
         self.results: HeldRows | None = None
-        """The rows of a function in PL/pgSQL that returns a set."""
+        """The accumulated rows of a set-returning PL/pgSQL function."""
         self.result_domains: Sequence[int] = ()
-        """The domain that the result has already, or each field of it. Their NULLs pass `Compiled.checked`."""
+        """The domain that the result, or each of its fields, already has. Their NULLs pass `Compiled.checked`."""
         self.errors: list[DatabaseError] = []
         """The errors whose handlers are running, innermost last."""
         self.query: Fragment | None = None
-        """The SQL that runs as a statement of the session, if some does."""
+        """The fragment that is currently running as a statement of the session, if any."""
         self.count = 0
         """ROW_COUNT."""
         self.atomic = True
-        """Whether it may not end the transaction."""
+        """Whether the body is forbidden to end the transaction."""
         self.on_demand = False
-        """Whether the caller takes the rows of a function in SQL one at a time, and may leave some."""
+        """Whether the caller consumes an SQL function's rows one at a time, and might stop early."""
         self.parts = 0
-        """Blocks with handlers that are open: they cannot outlive a COMMIT."""
+        """The number of open blocks with exception handlers. They cannot span a COMMIT."""
         self.line, self.word = 0, ""
-        """The place of the statement that runs, for errors: its line, and words such as "at RAISE"."""
+        """The running statement's position, for errors: its line, and a description such as "at RAISE"."""
 
     def check_ready(self) -> None:
-        """Forget what is `ready` if the catalog or a setting has changed. It follows whatever may change them."""
+        """Clear `ready` if the catalog or a setting has changed. Call after anything that might change them."""
         names = self.host.names()
         if names is not self._names:
             self._names = names

@@ -1,4 +1,4 @@
-"""The interface of a session to a running body."""
+"""Defines the interface through which a running routine body accesses its session."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.sql.parse import Statement
 from shardforge.txn.coordinator import Transaction
 
 TRANSACTION_MODES: Final = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
-"""The settings that AND CHAIN passes on."""
+"""The settings that AND CHAIN carries over to the next transaction."""
 
 
 class Host(Protocol):

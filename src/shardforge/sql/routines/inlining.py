@@ -1,13 +1,15 @@
-"""The rule `inline_functions`: the body of a function in SQL takes the place of its call, so that indexes answer it.
+"""The planner rule `inline_functions`, which replaces a call of an SQL function by its body so that indexes apply.
 
     SELECT * FROM t WHERE belongs(owner, 7)   ->   SELECT * FROM t WHERE owner = 7
     SELECT * FROM items() WHERE id = 7        ->   SELECT * FROM (SELECT * FROM item) items WHERE id = 7
 
-A body is bound as its call would bind it: for the current user, by the session's search path, and with the collation
-of its arguments. The statement's catalog records those look-ups, and the statement takes over the body's needs.
-So its plan ends with the function's definition, and its rights, locks and audit lines cover the body's tables.
+A body is bound as its call would bind it: for the current user, with the session's search path, and with the collation
+of its arguments. The statement's catalog records those lookups, and the statement inherits the body's required
+privileges. A change to the function therefore invalidates the plan, and the statement's privilege checks, locks and
+audit lines cover the body's tables.
 
-Invariant: a call whose body has anything wrong stays. It tells that when it is made, and not before.
+Invariant: a call whose body has any error is not inlined, so the error is raised only if the call is executed.
+
 Source: PostgreSQL 15, inline_function and inline_set_returning_function (src/backend/optimizer/util/clauses.c).
 """
 
@@ -41,24 +43,27 @@ from shardforge.sql.routines.validation import check_columns, only_query, return
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 NODES_MAX: Final = 5_000
-"""The nodes that may take the place of a statement's calls. Functions that call others twice double at each level."""
+"""Maximum number of nodes inlined into one statement. Functions that call others twice grow exponentially."""
 _COPIED_COST_MAX: Final = 10.0
-"""An argument that costs more operators is not computed twice."""
+"""Maximum cost, in operators, of an argument that inlining can duplicate."""
 _PASSING_NULL: Final = (
     *(tree.Param, tree.Const, tree.Relabel, tree.IoCast),
     *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
 )
 _FORBIDDEN: Final = (tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge)
-"""The call decides whether a function that is not volatile may lock or change rows."""
+"""Nodes that prevent inlining, because the call checks whether a non-volatile function can lock or change rows."""
 _WRITTEN: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
-"""The fields of a change that its text has given. The others come from its table, and may run without a session."""
+"""The fields of a DML node that come from the statement.
+
+The others come from its table, and can run without a session.
+"""
 
 
 class _Body(NamedTuple):
-    """The expression of a scalar function, how often it uses each parameter, and where it was bound."""
+    """A scalar function's expression, the number of uses of each parameter, and its bind environment."""
 
     expression: Expression
     uses: Counter[int]
@@ -70,17 +75,17 @@ class _TooLargeError(Exception):
 
 
 def calls_sql(parts: Sequence[object], catalog: CatalogSnapshot) -> bool:
-    """Whether one of a statement's nodes calls a function in SQL."""
+    """Whether one of a statement's nodes calls an SQL function."""
     calls = (part for part in each(parts) if type(part) is tree.Call and part.proc >= FIRST_USER_OID)
     return any(_plain_routine(call, catalog) is not None for call in calls)
 
 
 def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -> tree.BoundStatement:
-    """The rule. It adds what the bodies need to the `environment` of the statement."""
+    """Apply the rule, and add the bodies' required privileges to the statement's `environment`."""
     inlining = _Inlining(bound, environment)
     try:
         made: tree.BoundStatement = inlining.within(bound, frozenset())
-    except _TooLargeError, RecursionError:  # all calls stay, because equal expressions have to remain equal
+    except _TooLargeError, RecursionError:  # inline nothing, since equal expressions must stay equal
         return bound
     for own in inlining.taken.values():
         environment.needs.include(own.needs)
@@ -88,7 +93,7 @@ def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -
 
 
 def _plain_routine(call: tree.Call, catalog: CatalogSnapshot) -> Routine | None:
-    """The function of a call, if that is in SQL and runs with its caller's role and settings."""
+    """The called function, if it is an SQL function that runs with its caller's role and settings."""
     known = catalog.routines.get(call.proc)
     routine = None if known is None else known.routine
     if routine is None or routine.language != "sql" or routine.kind != "f":
@@ -97,21 +102,21 @@ def _plain_routine(call: tree.Call, catalog: CatalogSnapshot) -> Routine | None:
 
 
 class _Inlining:
-    """The rule for one statement."""
+    """Applies the rule to one statement."""
 
     def __init__(self, bound: tree.BoundStatement, environment: BindEnvironment) -> None:
         self._environment, self._catalog = environment, environment.catalog
         self._last_column = self._last_cte = self._nodes = 0
         self._indexed: set[int] = set()
-        """The functions that the indexes of the statement's tables call. An index is found only by that call."""
+        """The functions used in indexes of the statement's tables. Inlining them would prevent the index match."""
         self._bodies: dict[Use, _Body | None] = {}
         self._subqueries: list[tuple[tree.FunctionScan, tree.Relation]] = []
         self.taken: dict[int, BindEnvironment] = {}
-        """The environments of the bodies that have taken the place of a call, by their id()."""
+        """The environments of the inlined bodies, by id()."""
         self._note(bound)
 
     def _note(self, bound: object) -> None:
-        """Learn the numbers and the indexes of the statement, or of a query that joins it."""
+        """Record the ids in use and the indexed functions of the statement, or of a query inlined into it."""
         self._last_column = max(self._last_column, ColumnIds(bound).take())
         for node in walk.nodes(bound):
             if isinstance(node, tree.Cte):
@@ -121,7 +126,7 @@ class _Inlining:
                     self._indexed.update(oid for text in texts_of(table) for oid in routines_named(text))
 
     def within(self, value: Any, inside: frozenset[int]) -> Any:
-        """Any part of a tree after the rule. `inside` has the functions from whose bodies it comes."""
+        """Apply the rule to a subtree. `inside` holds the functions from whose bodies it was inlined."""
 
         def change(node: Any) -> Any:
             if type(node) is tree.Call:
@@ -141,14 +146,14 @@ class _Inlining:
         return walk.transformed(value, change)
 
     def _test(self, subquery: tree.Subquery, inside: frozenset[int]) -> Expression | None:
-        """The test of ANY or ALL. Its operators stay, because the planner takes each for the comparison of a column."""
+        """Inline within an ANY or ALL test. Its operators stay, as the planner treats each as a column comparison."""
         outputs = {output.column for output in subquery.query.outputs}
         return walk.transformed(
             subquery.test, lambda node: self.within(node, inside) if outputs.isdisjoint(walk.references(node)) else None
         )
 
     def _simple_case(self, case: tree.Case, inside: frozenset[int]) -> tree.Case:
-        """The operators and casts over its subject stay, because a CASE in their bodies would hide that value."""
+        """Inline within a simple CASE, but not operators and casts on its subject, which a nested CASE would hide."""
 
         def beside_subject(node: Any) -> Any:
             return None if node != case.subject and case.subject in walk.nodes(node) else self.within(node, inside)
@@ -161,13 +166,13 @@ class _Inlining:
         return replace(call, args=self.within(call.args, inside))
 
     def _routine(self, call: tree.Call, inside: frozenset[int]) -> Routine | None:
-        """The function of a call, unless something keeps any body from taking its place."""
+        """The called function, or None if something other than its body prevents inlining."""
         routine = None if call.proc in inside else _plain_routine(call, self._catalog)
         if routine is None or walk.has_set(call.args) or any(arg.type == oids.RECORD for arg in call.args):
             return None
-        if "\\" in routine.source and not routine.standard_body:  # no plan's key has standard_conforming_strings
+        if "\\" in routine.source and not routine.standard_body:  # plan keys omit standard_conforming_strings
             return None
-        # PostgreSQL computes constant arguments first, so they fail even if the body does not get to them.
+        # PostgreSQL evaluates constant arguments first, so they fail even if the body never uses them.
         return None if any(map(is_computed, call.args)) and fails_when_planned(call.args) else routine
 
     def _compiled(self, routine: Routine, call: tree.Call) -> tuple[Compiled, BindEnvironment] | None:
@@ -180,7 +185,7 @@ class _Inlining:
             return None
 
     def _is_allowed(self, body: BindEnvironment) -> bool:
-        """Whether the user has the rights that a body needs. If not, only a call that is made may fail."""
+        """Whether the user has the privileges that a body needs. If not, only an executed call may fail."""
         needs = body.needs.listed()
         access = access_of(self._catalog, body.settings.acting_role(self._catalog)) if needs else None
         try:
@@ -223,7 +228,7 @@ class _Inlining:
             return None
         parts = list(walk.nodes(expression))
         uses = Counter(part.index for part in parts if isinstance(part, tree.Param))
-        # The letters of volatility are in the order of the alphabet: immutable, stable, volatile.
+        # The volatility letters sort alphabetically: immutable, stable, volatile.
         if any(isinstance(part, tree.Call) and part.volatile > routine.volatility for part in parts):
             return None
         if routine.strict and (len(uses) < len(call.args) or not all(map(_passes_null, parts))):
@@ -238,7 +243,9 @@ class _Inlining:
     # ---- functions in FROM -----------------------------------------------------------------------
 
     def _scan(self, scan: tree.FunctionScan, inside: frozenset[int]) -> tree.Relation:
-        """The binder copies a subquery for each of its uses, and it runs once as long as the copies are equal."""
+        """Inline a function in FROM. Equal scans get the same result, since a copied subquery runs once only if its
+        copies stay equal.
+        """
         made = next((made for known, made in self._subqueries if known == scan), None)
         if made is None:
             functions = tuple(
@@ -278,14 +285,14 @@ def _use(call: tree.Call) -> Use:
 
 
 def _passes_null(node: Any) -> bool:
-    """Whether a node is NULL as soon as any value below it is."""
+    """Whether a node is strict, that is, NULL whenever any of its inputs is NULL."""
     if isinstance(node, tree.Call | tree.CollatedCall):
         return node.strict
     return isinstance(node, _PASSING_NULL) or (isinstance(node, tree.BoolOp) and node.op == "not")
 
 
 def _with_values(body: Any, arguments: Sequence[Expression]) -> Any:
-    """A body with the arguments in the place of its parameters. A field of a whole row becomes that column."""
+    """Substitute arguments for a body's parameters. A field of a whole-row argument becomes that column."""
 
     def change(node: Any) -> Any:
         match node:

@@ -1,4 +1,4 @@
-"""PL/pgSQL bodies to trees. SQL inside is kept as text: the binder reads it when it first runs.
+"""Parses PL/pgSQL bodies into syntax trees. Embedded SQL is kept as text, and is bound when it first runs.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_gram.y.
 """
@@ -17,17 +17,17 @@ from shardforge.sql.routines.syntax import Body, Dynamic, Fragment, Into, Statem
 from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.types import oids
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 PREFERRED: Final = {"use_column": "column", "use_variable": "variable"}
-"""The values of `variable_conflict`, as `bind.environment.Variables` has them."""
+"""Maps the values of `variable_conflict` to those of `bind.environment.Variables.preferred`."""
 _LEVELS: Final = ("debug", "log", "info", "notice", "warning", "exception")
 _OPTIONS: Final = ("message", "detail", "hint", "errcode", "column", "constraint", "datatype", "table", "schema")
 _DIRECTIONS: Final = ("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
 
 
 class Parser(Reader):
-    """One body. `variables` grows as names are declared; `names` are those in force where it reads."""
+    """Parses one body. Declarations are appended to `variables`, and `names` is the current scope."""
 
     def __init__(self, text: str, names: Names, variables: list[Variable], type_of: TypeOf) -> None:
         super().__init__(text, names, variables, type_of)
@@ -54,13 +54,13 @@ class Parser(Reader):
             "rollback": self._end_transaction,
         }
         self.preferred = ""
-        """The value of `#variable_conflict`, as `bind.environment.Variables` has it."""
+        """The value of `#variable_conflict`, as in `bind.environment.Variables.preferred`."""
         self.returns: list[syntax.Return] = []
         self._labels: list[tuple[str, bool]] = []
-        """(label, whether of a loop) of what is around, outermost first."""
+        """(label, is a loop) for each enclosing block or loop, outermost first."""
 
     def parse(self) -> syntax.Block:
-        """The body's outermost block. Raises: 42601 and its kin."""
+        """Parse the body's outermost block. Raises: 42601 and related errors."""
         while self.accept_sign("#"):
             self._option()
         block = self._block(self._label())
@@ -183,7 +183,7 @@ class Parser(Reader):
         self.advance()
         return parse(line)
 
-    # ---- choices and loops -----------------------------------------------------------------------
+    # ---- conditionals and loops ------------------------------------------------------------------
 
     def _if(self, line: int) -> Statement:
         branches = [(self.sql("then"), self._body("elsif", "elseif", "else", "end"))]
@@ -204,7 +204,7 @@ class Parser(Reader):
         slot, name = -1, ""
         if value is not None:
             name = f"__case_variable_{len(self.variables)}__"
-            slot = self._inner(name, oids.INT4)  # until there is a value
+            slot = self._inner(name, oids.INT4)  # a placeholder type until the value is known
         whens = []
         while self.accept("when"):
             test = self.sql("then")
@@ -258,7 +258,7 @@ class Parser(Reader):
         return syntax.ForRange(line, label, slot, first, upper, step, reverse, self._loop_body())
 
     def _inner(self, name: str, type_oid: int) -> int:
-        """A variable of the loop's own: what was read of the loop so far does not know it."""
+        """Declare a variable in a new scope, so that the parts of the statement parsed so far cannot see it."""
         self.names = Names(self.names)
         return self.declare(name, type_oid)
 
@@ -379,7 +379,7 @@ class Parser(Reader):
         return syntax.Run(line, Dynamic(text, tuple(using)), into)
 
     def _sql_statement(self, line: int) -> Statement:
-        """Any other statement is SQL's; blanks take the place of its INTO."""
+        """Parse any other statement as SQL. Its INTO clause is replaced by spaces."""
         if self.token.kind not in ("word", "quoted") and not self.token.is_sign("("):
             raise self.unexpected()
         first, start = self.token, self.token.start

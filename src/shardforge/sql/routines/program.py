@@ -1,16 +1,16 @@
-"""A body in PL/pgSQL as generated Python: one coroutine for each list of statements, made when it is first reached.
+"""Compiles a PL/pgSQL body to Python: one coroutine per statement list, generated when it is first reached.
 
-Choices, loops and assignments become Python's own. The other statements are calls into `statements`.
-An expression is bound when it is first reached, so it is a function of its own. `value_of` checks that its plan holds
-and puts it into `Frame.ready`, from where it is called directly:
+Conditionals, loops and assignments become native Python statements. The others become calls into `statements`. An
+expression is bound when it is first reached, so it is a separate function. `value_of` checks that its plan is valid and
+adds it to `Frame.ready`, from which it is then called directly:
 
     for values[i] in numbers:
         frame.line = 3; frame.word = "at assignment"; yield_point()
         if fragment in ready: values[total] = ready[fragment](values, given)
         else: await assign(frame, target, fragment)
 
-A loop in a loop gets a coroutine of its own, so `break` and `continue` always mean the only loop. An EXIT or RETURN
-that goes further is returned as a `Signal`.
+A nested loop gets its own coroutine, so `break` and `continue` always refer to the coroutine's only loop. An EXIT or
+RETURN that leaves the coroutine is returned as a `Signal`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from shardforge.sql.routines.wording import words_for
 LINES_MAX: Final = 150
 DEPTH_MAX: Final = 12
 PARTS_MAX: Final = 32
-"""What goes beyond so many lines, levels, or statements and branches in a row is left to further coroutines."""
+"""Limits per coroutine: lines, nesting depth, and consecutive statements or branches. The excess goes into others."""
 
 
 class Program:
@@ -39,10 +39,10 @@ class Program:
 
     def __init__(self) -> None:
         self._made: dict[int, tuple[Generated, syntax.Body]] = {}
-        """By the identity of the list, which the entry keeps alive."""
+        """Keyed by the id() of the statement list, which the entry keeps alive."""
 
     def run(self, frame: Frame, body: syntax.Body) -> Awaitable[Signal]:
-        """Run statements in order, up to one that leaves."""
+        """Run statements in order, until one returns a signal."""
         made = self._made.get(id(body))
         if made is None:
             made = self._made[id(body)] = _Writer(frame.body).coroutine(body), body
@@ -53,7 +53,7 @@ class Program:
 
 
 class _Writer:
-    """Writes one coroutine."""
+    """Generates the source of one coroutine."""
 
     def __init__(self, routine: Compiled) -> None:
         self._routine = routine
@@ -61,7 +61,7 @@ class _Writer:
         self._add, self._name = self._source.add, self._source.name_of
         self._yield = f"{self._name(yield_point)}()"
         self._loop: syntax.Loop | syntax.ForRange | None = None
-        """The loop around the next line."""
+        """The loop that encloses the line being generated."""
 
     def coroutine(self, body: syntax.Body) -> Generated:
         self._body(body)
@@ -133,7 +133,7 @@ class _Writer:
             self._add(f"if {fragment} in ready: values[{target.slot:d}] = ready[{fragment}](values, given)")
             self._add(f"else: {general}")
 
-    # ---- choices ---------------------------------------------------------------------------------
+    # ---- conditionals ----------------------------------------------------------------------------
 
     def _truth(self, condition: syntax.Fragment | None) -> str:
         if condition is None:
@@ -163,7 +163,7 @@ class _Writer:
     def _branches(
         self, branches: list[tuple[syntax.Fragment, syntax.Body]]
     ) -> list[tuple[syntax.Fragment, syntax.Body]]:
-        """Write the first branches, and return the others."""
+        """Generate the first `PARTS_MAX` branches, and return the rest."""
         for place, (condition, body) in enumerate(branches[:PARTS_MAX]):
             with self._source.block(f"{'elif' if place else 'if'} {self._truth(condition)}:"):
                 self._body(body)

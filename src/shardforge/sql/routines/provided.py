@@ -1,6 +1,7 @@
-"""PostgreSQL's functions that run SQL that they are given, written in PL/pgSQL.
+"""Implements, in PL/pgSQL, the built-in functions that run a query passed as an argument.
 
-In those of text search, the text stands behind UNION ALL, which checks how many columns it returns, and of what types.
+The text search functions put the query after a UNION ALL, which checks the number and types of its columns.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsquery_rewrite}.c.
 """
 
@@ -65,7 +66,7 @@ end
 """
 
 OPEN_QUERY: Final = 2924
-"""query_to_xml, whose place the function takes that opens a cursor for a query which may change nothing."""
+"""The oid of query_to_xml, reused for the helper that opens a cursor for a read-only query."""
 _OPEN_QUERY_SOURCE: Final = """
 declare
   opened refcursor;
@@ -129,4 +130,4 @@ PROVIDED: Final = {
         returns_set=True,
     ),
 }
-"""By the function's oid."""
+"""The routines, by function oid."""

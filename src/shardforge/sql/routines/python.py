@@ -1,7 +1,9 @@
-"""Functions in Python: each session has a process for them, which a cancelled or endless call loses.
+"""Runs Python functions in a separate process per session. Cancelling a call, such as an endless one, kills it.
 
-A value is what it is in PL/Python: numbers, booleans and bytes are themselves, arrays are lists, rows are dictionaries,
-and everything else is text. Source: PostgreSQL 15, chapter 46 of the manual (PL/Python).
+Values are mapped as in PL/Python: numbers, booleans and bytes are native values, arrays are lists, rows are
+dictionaries, and everything else is text.
+
+Source: PostgreSQL 15, chapter 46 of the manual (PL/Python).
 """
 
 from __future__ import annotations
@@ -36,13 +38,13 @@ _json: Final = msgspec.json.Encoder(decimal_format="number")
 
 
 def argument_names(names: Sequence[str]) -> list[str]:
-    """The parameters of the Python function: those that have a name in Python by it, and all in the list `args`."""
+    """The Python parameter names: each SQL name that is a valid identifier, plus the list `args` of all values."""
     found = [name if name.isidentifier() and not keyword.iskeyword(name) else "" for name in names]
     return [name or f"_argument{place}" for place, name in enumerate(found, 1)] + ["args"]
 
 
 def check(routine: Routine) -> None:
-    """Raises: 42601 for a body that is not Python."""
+    """Raises: 42601 if the body is not valid Python."""
     names = argument_names([parameter.name for parameter in inputs(routine)])
     try:
         compile(definition(routine.source, names), routine.name, "exec")
@@ -51,13 +53,13 @@ def check(routine: Routine) -> None:
 
 
 def switched_off() -> QueryError:
-    """The error for a node that runs no Python."""
+    """The error for a node on which Python functions are disabled."""
     hint = "Set sql.python_functions = true in the node's configuration."
-    return QueryError("functions in Python are switched off", "0A000", hint=hint)
+    return QueryError("Python functions are disabled", "0A000", hint=hint)
 
 
 class Interpreter:
-    """The process of one session, begun when it is first needed."""
+    """A session's Python process, started on first use."""
 
     def __init__(self, *, enabled: bool) -> None:
         self._enabled = enabled
@@ -97,7 +99,7 @@ class Interpreter:
 
     async def _ask(self, data: bytes) -> Any:
         if len(data) > _BYTES_MAX:
-            raise QueryError("the arguments of a function in Python are too large", "54000")
+            raise QueryError("the arguments of a Python function are too large", "54000")
         process = self._process
         if process is None:
             process = self._process = await asyncio.create_subprocess_exec(
@@ -112,14 +114,14 @@ class Interpreter:
             answer = await process.stdout.readexactly(int.from_bytes(head, "big"))
         except OSError, asyncio.IncompleteReadError:
             await self.end()
-            raise QueryError("the process of functions in Python has ended", "38000") from None
+            raise QueryError("the process that runs Python functions has exited", "38000") from None
         except BaseException:
             await self.end()
             raise
         return msgspec.msgpack.decode(answer, ext_hook=extension)
 
     async def end(self) -> None:
-        """End the process, whatever it does."""
+        """Kill the process, even during a call."""
         process, self._process = self._process, None
         self._known.clear()
         if process is not None and process.returncode is None:
@@ -131,7 +133,7 @@ class Interpreter:
 
 
 def to_python(value: Any, type_oid: int, context: EvalContext) -> Any:
-    """An SQL value as the process is sent it."""
+    """Convert an SQL value to the form that is sent to the process."""
     if value is None or type_oid in _THEMSELVES:
         return value
     if isinstance(value, Record):
@@ -157,7 +159,7 @@ def _nested(elements: list[Any], dims: Sequence[int]) -> list[Any]:
 
 
 def from_python(value: Any, type_oid: int, context: EvalContext) -> Any:
-    """A function's result, as a value of a type. Raises what the type's input function raises."""
+    """Convert a function's result to an SQL value. Raises any error of the type's input function."""
     if value is None or (isinstance(value, bytes) and type_oid == oids.BYTEA):
         return value
     if type_oid == oids.BOOL and not isinstance(value, str):
@@ -183,7 +185,7 @@ def _flat(value: list[Any]) -> tuple[list[Any], tuple[int, ...]]:
 
 
 def as_result(frame: Frame, value: Any) -> Any:
-    """One result of a function: a value, or a row from a dictionary or list. Raises: 42804."""
+    """Convert one result: a scalar, or a row from a dictionary or list. Raises: 42804."""
     body, context = frame.body, frame.context
     if not body.fields:
         return from_python(value, body.result, context)
@@ -194,7 +196,7 @@ def as_result(frame: Frame, value: Any) -> Any:
     elif isinstance(value, list) and len(value) == len(body.fields):
         given = value
     else:
-        raise QueryError("the function returns no row: a dictionary, or a list as long as the row", "42804")
+        raise QueryError("the function must return a row: a dictionary, or a list with one item per column", "42804")
     made = [from_python(item, oid, context) for item, (_, oid, _) in zip(given, body.fields, strict=True)]
     row = Record(made, tuple(f[1] for f in body.fields), tuple(f[0] for f in body.fields))
     frame.host.routines.field_domains.check(row, body.result)

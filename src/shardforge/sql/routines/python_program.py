@@ -1,8 +1,8 @@
-"""The process that runs a session's functions in Python: requests on its input, answers on its output.
+"""The process that runs a session's Python functions. It reads requests on stdin and writes responses on stdout.
 
-It is run as a script, and knows nothing of the database. A message is its length in four bytes, and then msgpack. A
-request is (key, name, source or None if it has been sent, names of the arguments, arguments, whether a set is wanted).
-An answer is (result, None) or (None, (kind of exception, its message, traceback)).
+It runs as a standalone script, with no access to the database. A message is a four-byte length followed by msgpack. A
+request is (key, name, source or None if already sent, argument names, arguments, whether it returns a set). A response
+is (result, None) or (None, (exception type, message, traceback)).
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Any, Final
 import msgspec
 
 NUMERIC: Final = 1
-"""Extension type of decimal numbers, as text."""
+"""The msgpack extension type for decimal numbers, encoded as text."""
 _INT64: Final = range(-(2**63), 2**63)
 
 
 def plain(value: Any) -> Any:
-    """A value as msgpack has it: other numbers as decimals, other things as text."""
+    """Convert a value for msgpack. Unsupported numbers become decimals, and other unsupported objects become text."""
     if value is None or isinstance(value, (bool, float, str, bytes)) or (type(value) is int and value in _INT64):
         return value
     if isinstance(value, (int, Decimal)):
@@ -38,32 +38,32 @@ def plain(value: Any) -> Any:
 
 
 def extension(code: int, data: memoryview) -> Any:
-    """The value of an extension type."""
+    """Decode a msgpack extension type."""
     return Decimal(bytes(data).decode()) if code == NUMERIC else bytes(data)
 
 
 def definition(source: str, arguments: Iterable[str]) -> str:
-    """The function with this body, as Python's text."""
+    """The Python source of a function with this body."""
     lines = textwrap.dedent(source.strip("\n")).splitlines()
     return "\n".join([f"def function({', '.join(arguments)}):", " pass", *(f" {line}" for line in lines), ""])
 
 
 def defined(name: str, source: str, arguments: Iterable[str], names: dict[str, Any]) -> Callable[..., Any]:
-    """The function with this body."""
+    """Compile and return a function with this body."""
     exec(compile(definition(source, arguments), name, "exec"), names)
     function: Callable[..., Any] = names["function"]
     return function
 
 
 def _end_with(parent: int) -> None:
-    """End this process, whatever runs in it, when the node has gone."""
+    """Exit this process, even during a call, once the parent node has exited."""
     while os.getppid() == parent:
         time.sleep(1)
     os._exit(1)
 
 
 def main() -> None:
-    """Answer requests until the session ends."""
+    """Serve requests until the session ends."""
     threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # what functions print goes to the node's log

@@ -1,4 +1,4 @@
-"""RAISE, ASSERT and GET DIAGNOSTICS: errors and notices that a body makes, and what it learns of errors.
+"""Implements RAISE, ASSERT and GET DIAGNOSTICS, and formats the context lines of errors.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_raise, exec_stmt_getdiag).
 """
@@ -75,7 +75,7 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
         raise QueryError(message, state or "P0001", **fields)
     state = state or ("01000" if statement.level == "warning" else "00000")
     frame.host.notice(statement.level.upper(), state, message, **fields, context=frame.host.routines.call_stack())
-    frame.host.channels.speak()  # it may tell how far a long statement is
+    frame.host.channels.speak()  # send it now, as it might report a long statement's progress
 
 
 async def do_assert(frame: Frame, statement: syntax.Assert) -> None:
@@ -104,7 +104,7 @@ async def do_diagnostics(frame: Frame, statement: syntax.Diagnostics) -> None:
 
 
 def where(frame: Frame) -> str:
-    """The statement that runs, as the context of an error."""
+    """Describe the running statement, for an error's context."""
     if frame.body.language == "sql":
         return f"SQL function {frame.body.name} statement {frame.line}"
     if frame.body.language == "python":

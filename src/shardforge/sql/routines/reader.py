@@ -1,4 +1,4 @@
-"""Reading a PL/pgSQL body token by token: names, SQL up to where it ends, targets, and declarations.
+"""The lower layer of the PL/pgSQL parser, which reads names, embedded SQL, assignment targets and declarations.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_gram.y (read_sql_construct, read_into_target, decl_section).
 """
@@ -19,11 +19,11 @@ from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type, is_row_type
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 
 class Declared(NamedTuple):
-    """The type of a variable. `collation` is as `Variable.collation`, and only `%TYPE` gives one."""
+    """The type of a variable. `collation` is like `Variable.collation`, and is set only by `%TYPE`."""
 
     oid: int
     typmod: int
@@ -32,14 +32,14 @@ class Declared(NamedTuple):
 
 
 class TypeOf(Protocol):
-    """The meanings of the names in a declaration."""
+    """Resolves the type and collation names in a declaration."""
 
     def __call__(self, written: str, names: Names) -> Declared:
-        """The meaning of a type, `%TYPE` and `%ROWTYPE` included."""
+        """Resolve a type, including `%TYPE` and `%ROWTYPE`."""
         ...
 
     def collation(self, name: list[str]) -> str:
-        """The reference to the collation with a dotted name."""
+        """Resolve a possibly qualified collation name to its stored reference."""
         ...
 
 
@@ -62,21 +62,21 @@ _DIAGNOSTICS: Final = {
 
 
 class Reader:
-    """A place in a body. `token` is the next one, `before` the one that was read last."""
+    """A cursor over the tokens of a body. `token` is the next one, and `before` is the last one read."""
 
     def __init__(self, text: str, names: Names, variables: list[Variable], type_of: TypeOf) -> None:
         self.text = text
         self.names = names
         self.variables = variables
         self.fragments: list[Fragment] = []
-        """All SQL that was met, for whoever wants to check it."""
+        """All SQL fragments read so far, for later validation."""
         self.shadowing: list[str] = []
-        """The variables that are declared with a name that is in use around them."""
+        """The variables that shadow a name of an enclosing scope."""
         self._type_of = type_of
         self._tokens = Pile(scan(text))
         self.at = 0
         self._line = 0, 1
-        """The last place whose line was asked for, and that line: counting goes on from there."""
+        """The (offset, line) of the last line lookup. The next lookup resumes counting from there."""
 
     @property
     def token(self) -> Token:
@@ -107,7 +107,7 @@ class Reader:
         return token
 
     def text_since(self, start: int) -> str:
-        """The text from an offset to the end of the last token read. A comment behind that is left out."""
+        """The text from an offset to the end of the last token read, excluding any trailing comment."""
         return self.text[start : self.before.end]
 
     def unexpected(self) -> QueryError:
@@ -125,7 +125,7 @@ class Reader:
         return False
 
     def accept_sign(self, sign: str) -> bool:
-        """Read a sign, if it is next."""
+        """Read this operator or punctuation, if it is next."""
         if self.token.is_sign(sign):
             self.at += 1
             return True
@@ -137,7 +137,7 @@ class Reader:
             raise self.unexpected()
 
     def expect_sign(self, sign: str) -> None:
-        """Read this sign."""
+        """Read this operator or punctuation."""
         if not self.accept_sign(sign):
             raise self.unexpected()
 
@@ -154,14 +154,14 @@ class Reader:
         return self.advance().text
 
     def dotted_name(self) -> tuple[str, ...]:
-        """Read a name with what follows its points."""
+        """Read a dot-separated name."""
         names = [self.name()]
         while self.accept_sign("."):
             names.append(self.name())
         return tuple(names)
 
     def string(self) -> str:
-        """Read a string literal: its value."""
+        """Read a string literal, and return its value."""
         token = self.take("string")
         tree = parse(f"SELECT {token.text}")[0].node
         value: str = tree["SelectStmt"]["targetList"][0]["ResTarget"]["val"]["A_Const"]["sval"].get("sval", "")
@@ -190,7 +190,7 @@ class Reader:
     # ---- SQL -------------------------------------------------------------------------------------
 
     def sql(self, *ends: str, keep: bool = False) -> Fragment:
-        """SQL up to one of these words or signs outside brackets, which is read too unless it is to be kept."""
+        """Read SQL up to one of these terminators outside brackets. The terminator is consumed unless `keep` is set."""
         line, start = self.line, self.token.start
         depth = 0
         while True:
@@ -217,19 +217,19 @@ class Reader:
         return self.fragment(text, line)
 
     def query(self, *ends: str) -> Fragment:
-        """A statement up to one of these words or signs."""
+        """Read a statement up to one of these terminators."""
         made = self.sql(*ends)
         made.is_statement = True
         return made
 
     def fragment(self, text: str, line: int) -> Fragment:
-        """SQL over the names in force."""
+        """Create a fragment in the current scope."""
         made = Fragment(text, self.names, line)
         self.fragments.append(made)
         return made
 
     def dynamic(self, end: str) -> Dynamic:
-        """Read the clause after an EXECUTE that gives rows: a text, and USING."""
+        """Read the query string and USING clause of an EXECUTE that returns rows."""
         text = self.sql("using", end)
         using = []
         while not self.before.is_word(end) and not self.before.is_sign(end):
@@ -239,7 +239,7 @@ class Reader:
     # ---- targets ---------------------------------------------------------------------------------
 
     def target(self, names: tuple[str, ...]) -> Target:
-        """The variable, or field of one, that a name means. Raises: 42601."""
+        """Resolve a name to an assignable variable or field. Raises: 42601."""
         found = self.names.find(names)
         if found is None:
             raise QueryError(f'"{".".join(names)}" is not a known variable', "42601")
@@ -257,7 +257,7 @@ class Reader:
         return target
 
     def check_assignable(self, slot: int) -> None:
-        """22005 for a constant."""
+        """Raise 22005 if the variable is CONSTANT."""
         if self.variables[slot].constant:
             raise QueryError(f'variable "{self.variables[slot].name}" is declared CONSTANT', "22005")
 
@@ -308,7 +308,7 @@ class Reader:
     # ---- declarations ----------------------------------------------------------------------------
 
     def declare(self, name: str, type_oid: int, typmod: int = -1, *, constant: bool = False) -> int:
-        """A slot for a variable of the current block. Raises: 42601 when the name is taken there."""
+        """Declare a variable in the current block, and return its slot. Raises: 42601 for a duplicate name."""
         if name in self.names.slots:
             raise QueryError(f'duplicate declaration at or near "{name}"', "42601")
         self.variables.append(Variable(name, type_oid, typmod, constant=constant))
@@ -367,7 +367,7 @@ class Reader:
         default = None
         if self.accept("default") or self.accept_sign(":=") or self.accept_sign("="):
             default = self.sql(";")
-            known = self.names  # what is declared after it may have the name of something that it means
+            known = self.names  # copy the scope, so that later declarations cannot shadow its names
             default.names = Names(known.parent, known.label, dict(known.slots), known.relations)
         else:
             self.expect_sign(";")
@@ -414,7 +414,7 @@ class Reader:
         return slot
 
     def cursor_arguments(self, slot: int) -> list[Fragment]:
-        """The values given to a bound cursor, in the order that it declares them. Raises: 42601."""
+        """Read a bound cursor's arguments, and return them in declaration order. Raises: 42601."""
         cursor = self.variables[slot].cursor
         assert cursor is not None, "asked of bound cursors"
         given: dict[str, Fragment] = {}

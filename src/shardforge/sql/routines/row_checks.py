@@ -1,4 +1,4 @@
-"""The checks of a row that a routine assigns or returns: the types of its fields, and their domains.
+"""Checks the field types and domains of a row that a routine assigns or returns.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (coerce_function_result_tuple, exec_move_row_from_fields).
 """
@@ -27,7 +27,7 @@ from shardforge.sql.types.values import Record
 
 
 class _Rule(NamedTuple):
-    """The check of one field, over a row that is the first parameter."""
+    """The check of one field. It takes the row as its first parameter."""
 
     place: int
     domain: int
@@ -43,7 +43,7 @@ class FieldDomains:
         """The rules of each type, with their dependencies."""
 
     def rules(self, type_oid: int) -> list[_Rule]:
-        """The checks of a row type. It may be a domain over a row type, whose own rules hold as well."""
+        """The checks of a row type. If it is a domain over a row type, they include the domain's own constraints."""
         if type_oid == oids.RECORD:
             return []
         known = self._known.get(type_oid)
@@ -52,9 +52,9 @@ class FieldDomains:
         return known[0]
 
     def check(self, row: Record, type_oid: int, columns: Sequence[OutputColumn | Column] = ()) -> None:
-        """Check a row, which may have been made of a query's columns. Raises: 23502, 23514.
+        """Check a row. `columns` describes it if it came from a query. Raises: 23502, 23514.
 
-        A column that has the field's domain already is not checked again: an outer join may have made it NULL.
+        A column that already has the field's domain is not rechecked, because an outer join might have made it NULL.
         """
         for rule in self.rules(type_oid):
             column = columns[rule.place] if rule.domain and rule.place < len(columns) else None
@@ -73,7 +73,10 @@ class FieldDomains:
                 rule.check((), Given(self._host.context().eval, (row,)))
 
     def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
-        """Check a row that a trigger has made without assignments, as its statement may let NULLs pass."""
+        """Check the changed fields of a row that a trigger built without assignments.
+
+        Its statement might allow NULLs.
+        """
         for rule in self.rules(type_oid):
             if row[rule.place] != before[rule.place]:
                 rule.check((), Given(self._host.context().eval, (row,)))
@@ -95,7 +98,7 @@ def _bind_rules(type_oid: int, environment: BindEnvironment) -> list[_Rule]:
 
 
 def require_types(types: Sequence[int], fields: Fields, message: str) -> None:
-    """Raises: 42804 unless a returned row has the types of the fields. Unlike an assignment, a return casts nothing."""
+    """Raises: 42804 unless a returned row has exactly the fields' types. Unlike assignment, RETURN does not cast."""
     if len(types) != len(fields):
         detail = f"Number of returned columns ({len(types)}) does not match expected column count ({len(fields)})."
         raise QueryError(message, "42804", detail=detail)
@@ -105,9 +108,10 @@ def require_types(types: Sequence[int], fields: Fields, message: str) -> None:
 
 
 def as_returned(row: Record, fields: Fields, context: EvalContext, message: str) -> Record:
-    """A returned row under the names of the fields. Raises: 42804.
+    """Validate a returned row, and give it the field names. Raises: 42804.
 
-    A row does not know its modifiers, so another one is noticed only where the field's own would change the value.
+    A row does not carry its typmods, so a mismatch is detected only if applying the field's typmod would change the
+    value.
     """
     require_types(row.types, fields, message)
     values = list(row)

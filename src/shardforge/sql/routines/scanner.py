@@ -1,4 +1,4 @@
-"""The words of a PL/pgSQL body. PURE.
+"""Splits a PL/pgSQL body into tokens. PURE.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_scanner.c; src/backend/parser/scan.l.
 """
@@ -20,7 +20,7 @@ _UNTERMINATED: Final = {
 
 
 class Token(NamedTuple):
-    """`kind` is word, quoted, string, number, parameter, sign or end; `text` is a name as SQL means it."""
+    """A token. `kind` is word, quoted, string, number, parameter, sign or end. Identifiers in `text` are normalized."""
 
     kind: str
     text: str
@@ -32,12 +32,12 @@ class Token(NamedTuple):
         return self.kind == "word" and self.text in words
 
     def is_sign(self, *signs: str) -> bool:
-        """Whether it is one of these signs."""
+        """Whether it is one of these operators or punctuation marks."""
         return self.kind == "sign" and self.text in signs
 
     @property
     def is_name(self) -> bool:
-        """Whether it can name something."""
+        """Whether it is an identifier, quoted or not."""
         return self.kind in ("word", "quoted")
 
 

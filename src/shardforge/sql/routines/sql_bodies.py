@@ -1,8 +1,9 @@
-"""Functions in SQL: their results, and those whose body is one expression.
+"""Runs SQL functions and converts their results, with a fast path for bodies that are a single expression.
 
-PostgreSQL puts such an expression in place of the call, so an argument is computed only where the body needs it:
-`pick(n = 0, 0, 10 / n)` does not divide by zero. Where `inlining` has left a call, as one that an index has, the
-expression gets arguments that are computed at their first use.
+PostgreSQL inlines such an expression, so an argument is evaluated only if the body needs it: `pick(n = 0, 0, 10 / n)`
+does not divide by zero. If `inlining` has left a call, for example one used in an index, the expression gets lazy
+arguments, which are evaluated on first use.
+
 Source: PostgreSQL 15, src/backend/executor/functions.c; inline_function of optimizer/util/clauses.c.
 """
 
@@ -35,7 +36,7 @@ _UNKNOWN: Final = object()
 
 
 class Suspended:
-    """A body whose last query has side effects, and runs only as far as its rows are taken. It has to be closed."""
+    """A body whose last query has side effects, and runs only as far as its rows are consumed. It must be closed."""
 
     def __init__(self, frame: Frame, columns: tuple[tree.OutputColumn, ...], batches: Any) -> None:
         self.frame = frame
@@ -43,12 +44,12 @@ class Suspended:
         self._batches = batches
 
     async def more(self) -> Any:
-        """The next values; None after the last."""
+        """The next batch of values, or None at the end."""
         batch = await anext(self._batches, None)
         return None if batch is None else _results(self.frame, Rows(self._columns, batch, len(batch)))
 
     def close(self) -> None:
-        """End the query, which waits for nothing."""
+        """Close the query. This never blocks."""
         wait_here(self._batches.aclose())
 
 
@@ -80,7 +81,7 @@ def _results(frame: Frame, found: Rows) -> Any:
     whole = returns_whole_row(body, found.columns)
     if body.checked and found.rows:
         frame.result_domains = [column.checked_domain for column in found.columns]
-    elif body.checked:  # the NULL that stands for no row is not checked
+    elif body.checked:  # the NULL for an empty result is not checked
         frame.result_domains = [variable.domain for variable in body.checked]
     rows = mapped(partial(_whole_row, frame, found) if whole else partial(_result, frame, found), found.rows)
     if body.returns_set:
@@ -103,7 +104,7 @@ def _result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
 
 
 def _whole_row(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
-    """A row that the last statement gives as one value. Only a named type converts its fields."""
+    """Convert a row that the last statement returns as one column. Fields are cast only for a named type."""
     body, value = frame.body, row[0]
     if value is None or not body.fields:
         return value
@@ -125,35 +126,35 @@ def result_expression(body: Compiled, environment: BindEnvironment) -> tree.Expr
     try:
         check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),))
         return cast(Scope(Shared(environment)), bound, body.result, -1)
-    except QueryError:  # the call of the function tells what is wrong
+    except QueryError:  # the call itself will report the error
         return None
 
 
 def uses_only_inputs(body: Compiled, bound: object) -> bool:
-    """Whether a call gives each parameter that a bound body has."""
+    """Whether a bound body uses only input parameters, which a call supplies."""
     count = 0 if body.routine is None else len(inputs(body.routine))
     return all(node.index < count for node in walk.nodes(bound) if isinstance(node, tree.Param))
 
 
 def compile_as_expression(body: Compiled, environment: BindEnvironment) -> None:
-    """Give a body that is one expression its `expression`, which is evaluated over the arguments of a call."""
+    """Set `body.expression` if the body is a single expression. It is evaluated over a call's arguments."""
     bound = result_expression(body, environment)
     if bound is None or body.routine is None:
         return
     calls = [node for node in walk.nodes(bound) if isinstance(node, tree.Call)]
-    # A function that is not volatile keeps its caller's snapshot for those that it calls; a volatile one takes its own.
+    # A non-volatile function passes its caller's snapshot on to its callees, and a volatile one takes its own.
     if any(call.proc == body.routine.id or (call.proc >= FIRST_USER_OID and call.volatile != "i") for call in calls):
         return
     try:
         function = compile_expression(bound, {})
-    except QueryError:  # the call of the function tells what is wrong
+    except QueryError:  # the call itself will report the error
         return
     body.expression = Value(function, body.result, {}, environment.needs.listed())
     body.only_computes = dependence(bound) is not Dependence.ROW and not fails_when_planned((bound,))
 
 
 class Arguments(Sequence[Any]):
-    """The arguments of a call, each computed when it is first asked for."""
+    """The arguments of a call, each evaluated on first access."""
 
     def __init__(self, compute: Callable[[int], Any], count: int) -> None:
         self._compute = compute

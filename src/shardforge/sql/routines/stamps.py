@@ -1,11 +1,11 @@
-"""A trigger that only *stamps* a row with the time becomes a part of its UPDATE, which then takes the fast paths.
+"""Folds a trigger that only sets timestamp columns into its UPDATE, so that the UPDATE can use the fast paths.
 
     BEGIN NEW.changed := now(); RETURN NEW; END   and   UPDATE t SET n = 1   ->   UPDATE t SET n = 1, changed = now()
 
-The statement gets a copy of its table without those triggers. So no other tenant copies its plan, which is right:
-another tenant's trigger may call another function.
+Such an assignment is called a stamp. The statement gets a copy of its table without those triggers. This also prevents
+other tenants from copying its plan, which is necessary because their triggers might call different functions.
 
-Invariant: a stamp reads no row and no variable, and has no effect. It may read settings, so it is computed last.
+Invariant: a stamp reads no row or variable, and has no side effects. It can read settings, so it is evaluated last.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from shardforge.sql.routines import syntax
 from shardforge.sql.routines.conversion import cast
 from shardforge.sql.routines.triggers import trigger_body
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 SOURCE_MAX: Final = 1000
-"""A longer body is hardly a stamp, and reading it would make each plan dearer."""
+"""Maximum body length to examine. A longer body is unlikely to qualify, and parsing it would slow down planning."""
 _CLOCKS: Final = (1299, 2647, 2648)
 """now, transaction_timestamp and statement_timestamp."""
 _NEW: Final = 0
@@ -43,16 +43,16 @@ type Stamp = tuple[int, Expression]
 
 
 def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: CatalogSnapshot) -> tree.Update:
-    """The statement with the work of its BEFORE triggers, if all of them are stamps. Otherwise it stays as it is.
+    """Fold the statement's BEFORE triggers into it if they all consist of stamps. Otherwise return it unchanged.
 
-    A plan that fires its triggers does not depend on their functions, so those are first read in `unrecorded`.
+    A plan that fires its triggers must not depend on their functions, so these are first read through `unrecorded`.
     """
     table = update.table
     firing = [one for one in table.triggers if "u" in one.events and one.enabled in ("O", "A")]
     before = sorted((one for one in firing if one.row and one.timing == "b"), key=lambda one: one.name)
     if not before or table.partitioning is not None or table.bound is not None or is_whole(table):
         return update
-    if any(one.columns for one in firing):  # UPDATE OF asks which columns the statement itself sets
+    if any(one.columns for one in firing):  # UPDATE OF depends on which columns the statement sets
         return update
     stamps: list[Stamp] = []
     for trigger in before:
@@ -65,7 +65,7 @@ def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: C
     if len(stamped) < len(stamps) or not all(_may_be_skipped(value, update) for value in overwritten):
         return update
     for trigger in before:
-        environment.catalog.routines.get(trigger.routine)  # from here on, the plan ends with its definition
+        environment.catalog.routines.get(trigger.routine)  # record the plan's dependency on the function
     rest = replace_struct(table, triggers=tuple(one for one in firing if one not in before))
     assignments = (*[one for one in update.assignments if one[0] not in stamped], *stamps)
     return replace(
@@ -76,7 +76,7 @@ def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: C
 def _stamps_of(
     trigger: Trigger, table: Table, environment: BindEnvironment, unrecorded: CatalogSnapshot
 ) -> list[Stamp] | None:
-    """The values that a trigger gives to columns. None: it does more, or has a fault that only firing may tell."""
+    """A trigger's stamps. None if it does anything else, or has an error that only firing it should report."""
     try:
         known = unrecorded.routines.get(trigger.routine)
         routine = function_for(trigger, table.name) or (None if known is None else known.routine)
@@ -97,7 +97,10 @@ def _stamps_of(
 
 
 def _is_plain(routine: Routine) -> bool:
-    """Whether its body runs with its caller's role and settings. No plan's key has standard_conforming_strings."""
+    """Whether it is short PL/pgSQL that runs with its caller's role and settings.
+
+    It must not contain a backslash, because plan keys omit standard_conforming_strings.
+    """
     is_readable = routine.language == "plpgsql" and len(routine.source) <= SOURCE_MAX and "\\" not in routine.source
     return is_readable and not routine.security_definer and not routine.settings
 
@@ -108,7 +111,7 @@ def _returns_new(statement: syntax.Statement) -> bool:
 
 
 def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> Stamp | None:
-    """The column and the value of `NEW.column := time`. It is bound without variables, so any of them is an error."""
+    """The column and value of `NEW.column := time`. It is bound without variables, so using one is an error."""
     target = assign.target
     column = next((one for one in table.columns if (one.name,) == target.fields and not one.dropped), None)
     if target.slot != _NEW or target.subscripts or column is None or column.hidden or column.domain or column.generated:
@@ -135,7 +138,7 @@ def _is_time(value: Expression) -> bool:
 
 
 def _may_be_skipped(value: Expression, update: tree.Update) -> bool:
-    """Whether a value that a stamp overwrites has neither an effect nor an error."""
+    """Whether a value that a stamp overwrites can be skipped: it has no side effects and cannot fail."""
     if isinstance(value, tree.ColumnRef):
         return value.column in update.old.values()  # any other column may be computed in FROM
     return isinstance(value, tree.Const | tree.Param) or (isinstance(value, tree.Call) and value.proc in _CLOCKS)

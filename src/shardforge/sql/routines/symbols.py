@@ -1,6 +1,7 @@
-"""LANGUAGE internal and LANGUAGE c: another name for a function that PostgreSQL or one of its extensions has.
+"""Implements LANGUAGE internal and LANGUAGE c as aliases for built-in functions of PostgreSQL or its extensions.
 
-No file is loaded. Applications use this to declare such a function anew, most often `unaccent` as IMMUTABLE.
+No library file is loaded. Applications use this to redeclare such a function, most often `unaccent` as IMMUTABLE.
+
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c (interpret_AS_clause), catalog/pg_proc.c.
 """
 
@@ -18,11 +19,11 @@ from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.functions.registry import is_implemented
 
 OF_SYMBOLS: Final = ("c", "internal")
-"""The languages whose source is the name of a function in C."""
+"""The languages whose source is the name of a C function."""
 
 
 def symbol_named(language: str, given: list[str], name: str) -> tuple[str, str]:
-    """(file, function in it) by the texts behind AS; `name` is that of the new function. Raises: 42P13."""
+    """The (library file, symbol) from the strings after AS. `name` is the new function's name. Raises: 42P13."""
     if language == "c":
         return given[0], given[1] if len(given) > 1 else name
     if len(given) > 1:
@@ -31,10 +32,10 @@ def symbol_named(language: str, given: list[str], name: str) -> tuple[str, str]:
 
 
 def call_of(routine: Routine) -> str:
-    """A body in SQL that does what the routine's function does. Raises: 42883, 0A000."""
+    """An SQL body that calls the built-in function which the routine names. Raises: 42883, 0A000."""
     extension = PurePosixPath(routine.library).stem
     if routine.language == "c" and extension not in pgdata.extensions():
-        raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c takes only built-in extensions.")
+        raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c supports only built-in extensions.")
     rows = [*pgdata.procs(extension), *(() if extension else pgdata.procs(pgdata.NEWER))]
     named = [row for row in rows if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
     if not named and routine.language == "internal":

@@ -1,4 +1,4 @@
-"""PL/pgSQL as a tree: what the parser makes of a body, with every variable known by its slot.
+"""Defines the syntax tree of PL/pgSQL. Variables are already resolved to their slots in the frame.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/plpgsql.h.
 """
@@ -16,34 +16,34 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Fragment:
-    """SQL inside a body: an expression or a statement, over the names in force where it stands."""
+    """An SQL expression or statement embedded in a body, with the names that are in scope there."""
 
     text: str
     names: Names
     line: int
     is_statement: bool = False
     is_do: bool = False
-    """Whether it is a DO, whose block may end the transaction if the body around it may."""
+    """Whether it is a DO, whose block can end the transaction if the enclosing body can."""
     assignment: str = ""
-    """The whole assignment whose value it is, for the context of errors."""
+    """The text of the assignment whose value it is, for error contexts."""
     keyed: bool = False
-    """Whether the keys of its rows are asked for too: see `bind.dml.current_of`."""
+    """Whether its rows also carry their keys: see `bind.dml.current_of`."""
     definition: Definition = BY_PATH
-    """What its names mean, if it was bound when it was stored."""
+    """Its name bindings, if it was bound when it was stored."""
     tree: dict[str, Any] | None = None
-    """The expression that is bound in the place of the text, for a trigger's WHEN."""
+    """The parse tree to bind instead of `text`, for a trigger's WHEN."""
     plan: Any = None
-    """How it is run, once that is known (`fragments`)."""
+    """Its cached plan, once it has been bound (`fragments`)."""
 
 
 @dataclass(slots=True, eq=False)
 class Target:
-    """The target of an assignment: a variable, perhaps a field of it, perhaps elements of that array."""
+    """The target of an assignment: a variable, with optional field names and array subscripts."""
 
     slot: int
     fields: tuple[str, ...] = ()
     subscripts: tuple[tuple[Fragment | None, Fragment | None], ...] = ()
-    """(lower, upper) of each; the lower bound only in a slice."""
+    """(lower, upper) of each subscript. Only a slice has a lower bound."""
     is_slice: bool = False
     plan: Any = None
 
@@ -60,7 +60,7 @@ type Body = list[Statement]
 
 @dataclass(slots=True, eq=False)
 class Dynamic:
-    """The text of a statement and what USING gives to it."""
+    """A dynamic statement (EXECUTE): the expression for its text, and its USING values."""
 
     text: Fragment
     using: tuple[Fragment, ...] = ()
@@ -68,7 +68,7 @@ class Dynamic:
 
 @dataclass(slots=True, eq=False)
 class Into:
-    """Where a row goes."""
+    """The targets that receive a row."""
 
     targets: tuple[Target, ...]
     strict: bool = False
@@ -98,7 +98,7 @@ class Case(Statement):
     whens: list[tuple[Fragment, Body]]
     otherwise: Body | None
     slot: int = -1
-    """The slot of the variable that holds `value`, which the tests name."""
+    """The slot of the variable that holds `value`, which the WHEN tests reference."""
 
 
 @dataclass(slots=True, eq=False)
@@ -176,7 +176,7 @@ class ReturnQuery(Statement):
 
 @dataclass(slots=True, eq=False)
 class Raise(Statement):
-    """RAISE; `name` is that of `condition`, as it was written."""
+    """RAISE. `condition` is a SQLSTATE, and `name` is the condition as it was written."""
 
     level: str
     condition: str
@@ -196,7 +196,7 @@ class Assert(Statement):
 
 @dataclass(slots=True, eq=False)
 class Run(Statement):
-    """A statement of SQL, PERFORM or EXECUTE."""
+    """An SQL statement, PERFORM or EXECUTE."""
 
     source: Fragment | Dynamic
     into: Into | None
@@ -256,7 +256,7 @@ class EndTransaction(Statement):
 
 @dataclass(slots=True, eq=False)
 class Handler:
-    """WHEN conditions THEN body: the SQLSTATEs, or classes of them (two characters); none: OTHERS."""
+    """WHEN conditions THEN body. `states` holds SQLSTATEs, where one ending in 000 matches its whole class."""
 
     states: frozenset[str]
     others: bool
@@ -269,7 +269,7 @@ class Block(Statement):
 
     label: str
     declared: list[int]
-    """Slots, in order."""
+    """The slots of its variables, in declaration order."""
     body: Body
     handlers: list[Handler] = field(default_factory=list)
     state_slot: int = -1

@@ -1,4 +1,4 @@
-"""The functions of triggers: NEW, OLD, the TG_ variables and transition tables.
+"""Sets up trigger functions, with NEW, OLD, the TG_ variables and transition tables, and checks their results.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (plpgsql_exec_trigger), pl_comp.c (PLPGSQL_DML_TRIGGER).
 """
@@ -34,14 +34,14 @@ _VARIABLES: Final = (
     ("tg_nargs", oids.INT4),
     ("tg_argv", oids.TEXT_ARRAY),
 )
-"""After `new` and `old`."""
+"""The TG_ variables. Their slots follow those of `new` and `old`."""
 _WHEN: Final = {"b": "BEFORE", "a": "AFTER", "i": "INSTEAD OF"}
 
 
 def trigger_body(
     routine: Routine, environment: BindEnvironment, trigger: Trigger | None = None, table: Table | None = None
 ) -> Compiled:
-    """The function of a trigger for the rows of a table; without one, only to see whether it can be read."""
+    """Compile a trigger function for a table's rows. Without a table, the result serves only for validation."""
     names = Names(label=routine.name)
     row = oids.RECORD if table is None else table.type_oid
     variables = [Variable("new", row), Variable("old", row)]
@@ -61,7 +61,7 @@ def trigger_body(
 
 
 def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
-    """Give a body what it may know of why it runs."""
+    """Initialize NEW, OLD, the TG_ variables and the transition tables for an event."""
     table = event.table
     arguments = trigger.arguments
     frame.values[: 2 + len(_VARIABLES) + 2] = [
@@ -83,14 +83,14 @@ def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
 
 
 def result_of(frame: Frame, trigger: Trigger, event: Event, value: Any) -> Record | None:
-    """A trigger function's result, as the row that goes on. Raises: 42804."""
+    """Convert a trigger function's result to the row with which the operation proceeds. Raises: 42804."""
     if not trigger.row or trigger.timing == "a" or value is None:
         return None
     if not isinstance(value, Record):
         raise QueryError("cannot return non-composite value from function returning composite type", "42804")
     given = event.new or event.old
     assert given is not None, "a row is being changed"
-    if value.names is given.names:  # it is NEW or OLD, whose fields have got their modifiers at each assignment
+    if value.names is given.names:  # it is NEW or OLD, whose typmods were applied on each assignment
         return value
     fields = tuple([(column.name, column.type_oid, column.typmod) for column in fields_of(event.table)])
     message = "returned row structure does not match the structure of the triggering table"

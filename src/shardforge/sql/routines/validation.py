@@ -1,6 +1,8 @@
-"""The checks that CREATE FUNCTION makes on a body before its first call.
+"""Validates a routine's body at CREATE FUNCTION, before its first call.
 
-A body in PL/pgSQL is parsed, with the SQL in it, but tables may be missing still. A body in SQL must be right in all.
+A PL/pgSQL body and its embedded SQL are only parsed, so its tables need not exist yet. An SQL body must bind
+completely.
+
 Source: PostgreSQL 15, plpgsql_validator, check_sql_expr (pl_gram.y), fmgr_sql_validator and check_sql_fn_retval.
 """
 
@@ -61,7 +63,7 @@ def check_polymorphic(results: Iterable[int], types: Sequence[int]) -> None:
 
 
 def _example(type_oid: int) -> int:
-    """A type that a polymorphic one may stand for; any other type itself."""
+    """An example of an actual type for a polymorphic type. Any other type is returned unchanged."""
     if type_oid in (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY):
         return type_by_oid(oids.INT4).array
     if type_oid in (oids.ANYRANGE, oids.ANYCOMPATIBLERANGE):
@@ -72,7 +74,7 @@ def _example(type_oid: int) -> int:
 
 
 def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> None:
-    """Raise what is wrong with the body of a routine, and warn of what the settings ask for."""
+    """Raise an error if a routine's body is invalid, and emit the warnings that the settings enable."""
     types = [p.type_oid for p in inputs(routine)]
     check_polymorphic([routine.result_type, *(p.type_oid for p in outputs(routine))], types)
     if routine.language in ("sql", *OF_SYMBOLS):
@@ -108,7 +110,7 @@ def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> 
 
 
 def check_fragments(body: Compiled) -> None:
-    """Parse the SQL inside a body in PL/pgSQL."""
+    """Parse the SQL embedded in a PL/pgSQL body."""
     for fragment in body.fragments:
         try:
             parse(fragment.text if fragment.is_statement else f"SELECT {fragment.text}")
@@ -119,7 +121,7 @@ def check_fragments(body: Compiled) -> None:
 
 
 def check_returns(body: Compiled) -> None:
-    """Whether each RETURN has a value where there is to be one. Raises: 42601, 42804."""
+    """Check that each RETURN has a value if and only if one is required. Raises: 42601, 42804."""
     place, is_procedure = "", body.routine is not None and body.routine.kind == "p"
     if body.returns_set:
         place = "function returning set"
@@ -139,7 +141,7 @@ def check_returns(body: Compiled) -> None:
 
 
 def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None:
-    """The expression that PostgreSQL's planner puts in place of a call; None for a function that it would call."""
+    """The expression that PostgreSQL's planner would inline for a call; None if it would not inline it."""
     types = [p.type_oid for p in inputs(routine)]
     if routine.language != "sql" or any(oid in POLYMORPHIC for oid in types):
         return None
@@ -147,7 +149,7 @@ def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None
 
 
 def only_expression(body: Compiled, environment: BindEnvironment) -> Expression | None:
-    """The expression that is the whole body of a plain function in SQL, over its parameters; else None."""
+    """Bind the body of a plain SQL function, if it is a single expression; else None."""
     statement = None if body.returns_set else _only_select(body)
     query = {} if statement is None else statement.node["SelectStmt"]
     if statement is None or len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
@@ -156,20 +158,20 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
     try:
         marked(checked(statement).node, body.statements[0].definition)
         found = bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
-    except QueryError:  # the call of the function tells what is wrong
+    except QueryError:  # the call itself will report the error
         return None
     return None if found is None else found.expression
 
 
 def only_query(body: Compiled, environment: BindEnvironment) -> Query | None:
-    """The SELECT that is the whole body of a plain function in SQL, over its parameters; else None."""
+    """Bind the body of a plain SQL function, if it is a single SELECT; else None."""
     statement = _only_select(body)
     if statement is None or "intoClause" in statement.node["SelectStmt"]:
         return None
     _declare(body, body.statements[0], environment)
     try:
         bound = bind_statement(marked(checked(statement).node, body.statements[0].definition), environment)
-    except QueryError:  # the call of the function tells what is wrong
+    except QueryError:  # the call itself will report the error
         return None
     assert isinstance(bound, Query), "it is a SELECT"
     return bound
@@ -189,7 +191,10 @@ def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -
 
 
 def _answer(node: Node, environment: BindEnvironment) -> Node | None:
-    """The statement or, where its relation has rules, a query like its RETURNING; None: it returns nothing."""
+    """The statement to bind for its result columns, or None if it returns nothing.
+
+    If the target has rules, this is a SELECT that is equivalent to its RETURNING clause.
+    """
     kind, inner = next(iter(node.items()))
     if kind == "SelectStmt":
         return node
@@ -233,7 +238,7 @@ def returns_whole_row(body: Compiled, columns: Sequence[OutputColumn]) -> bool:
 
 
 def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
-    """Whether the columns of the last statement of a body in SQL make its result. Raises: 42P13."""
+    """Check that the last statement of an SQL body returns columns that match its result. Raises: 42P13."""
     if (body.result == oids.RECORD and not body.fields) or returns_whole_row(body, last):
         return
     wanted = [field[1] for field in body.fields] or [body.result]
@@ -253,7 +258,7 @@ def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
 
 
 def mismatch(body: Compiled, detail: str) -> QueryError:
-    """42P13, for a last statement that does not give the result."""
+    """Error 42P13, for a last statement that does not match the result type."""
     return QueryError(
         f"return type mismatch in function declared to return {format_type(body.result)}", "42P13", detail=detail
     )

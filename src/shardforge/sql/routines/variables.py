@@ -1,7 +1,8 @@
-"""Names in the body of a routine, and what they mean to the binder.
+"""Defines the variables and scopes of a routine's body, and resolves their names for the binder.
 
-A variable is a slot of the frame, and a parameter `Param(slot)` of every expression and statement of the body. The
-fields of a row variable follow from its type; those of a `record` from the value that it has at the moment.
+A variable is a slot in the frame, and is the parameter `Param(slot)` of every expression and statement in the body. The
+fields of a row variable come from its type, and those of a `record` from its current value.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (plpgsql_ns_lookup, resolve_column_ref).
 """
 
@@ -21,13 +22,13 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.expressions import Function
     from shardforge.sql.routines.syntax import Fragment
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 type Fields = tuple[tuple[str, int, int], ...]
 type Shape = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """Names, types and `Record.collations` of the fields that a record has."""
 UNCOLLATED: Final[Shape] = ((), (), ("",))
-"""Stands for any shape without collations, and for a record that is not assigned."""
+"""A wildcard shape that matches any record without collations, and an unassigned record."""
 
 
 @dataclass(slots=True, eq=False)
@@ -50,18 +51,18 @@ class Variable:
     constant: bool = False
     not_null: bool = False
     domain: int = 0
-    """The domain whose values it holds, which are of `type`."""
+    """Its domain, or 0. `type` is then the base type."""
     rules: tuple[Function, Any] | None = None
-    """The check of the domain's rules with its dependencies, once it has been needed."""
+    """The compiled domain check and its dependencies, cached on first use."""
     default: Fragment | None = None
     cursor: CursorQuery | None = None
     collation: str = ""
-    """The collation that its declaration gives it; "" for that of the routine's arguments, or else of its domain."""
+    """Its declared collation; "" to use that of the routine's arguments, or else of its domain."""
 
 
 @dataclass(slots=True, eq=False)
 class Names:
-    """The names of a block, inside those of the blocks around it."""
+    """The scope of a block, nested in the scopes of its enclosing blocks."""
 
     parent: Names | None = None
     label: str = ""
@@ -72,7 +73,7 @@ class Names:
     """The input parameters of a body in LANGUAGE sql."""
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
-        """Whether `f.a` means the parameter `a`, even if a parameter `f` has such a field."""
+        """Whether `f.a` means the parameter `a`, even if there is a parameter `f` with a field `a`."""
         return len(names) > 1 and names[0] == self.label and names[1] in self.inputs
 
     def find(self, names: Sequence[str]) -> tuple[int, Sequence[str]] | None:
@@ -89,7 +90,7 @@ class Names:
         return None
 
     def all_relations(self) -> dict[str, tuple[int, int]]:
-        """The transition tables, which the outermost block has."""
+        """The transition tables, which belong to the outermost block."""
         return self.relations if self.parent is None else self.parent.all_relations()
 
 
@@ -102,7 +103,7 @@ def row_fields(catalog: CatalogSnapshot, type_oid: int) -> Fields | None:
 
 
 class Meaning:
-    """The binder's view of the names at one place of a body, with the fields that records have now."""
+    """Resolves variable names for the binder at one point in a body, using the records' current fields."""
 
     def __init__(
         self,
@@ -114,20 +115,20 @@ class Meaning:
         collation: str | None = None,
         columns: Mapping[int, Sequence[Any]] | None = None,
     ) -> None:
-        """`columns` has those that the values of each record have come from."""
+        """`columns` maps each record's slot to the columns that its values came from."""
         self.preferred = preferred
         self.collation = collation
         self._names = names
         self._variables = variables
         self._records = records
         self.shapes: dict[int, Shape] = {}
-        """The records that were asked for their fields: what is bound holds as long as they keep them."""
+        """The shapes of the records whose fields were used. The bound result is valid while these are unchanged."""
         self._columns = columns or {}
         self.origins: dict[int, Sequence[Any]] = {}
-        """The same for the `columns` of the records that have a field whose domain was used."""
+        """Likewise, the `columns` of each record whose field domains were used."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
-        """The variable, or the field of one, that a dotted name means. Raises: 42703 for a field that is missing."""
+        """Resolve a dotted name to a variable or one of its fields. Raises: 42703 for a missing field."""
         found = self._names.find(names)
         if found is None:
             return None
@@ -151,8 +152,8 @@ class Meaning:
         return self._names.is_labelled_input(names)
 
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
-        """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""
-        if parameter.index >= len(self._variables):  # a literal that was taken out of the text
+        """Apply the variable's collation to a parameter, if it differs from that of the routine's arguments."""
+        if parameter.index >= len(self._variables):  # a literal extracted from the text
             return parameter
         variable = self._variables[parameter.index]
         collation = "" if variable.collation == (self.collation or "default") else variable.collation
@@ -164,7 +165,7 @@ class Meaning:
         )
 
     def domain(self, index: int) -> int:
-        """The domain of the variable in a slot. A literal that was taken out of the text has none."""
+        """The domain of the variable in a slot. A literal extracted from the text has none."""
         return self._variables[index].domain if index < len(self._variables) else 0
 
     def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
@@ -191,7 +192,7 @@ class Meaning:
         return tuple((name, type_oid, -1) for name, type_oid in zip(*shape[:2], strict=True))
 
     def field_collations(self, index: int) -> tuple[str, ...]:
-        """The collations of the fields that a record has now; none if all have that of their type."""
+        """The current field collations of a record. Empty if all fields have their type's collation."""
         shape = self._records.get(index)
         if shape is None or not shape[2]:
             self.shapes.setdefault(index, UNCOLLATED)
@@ -201,9 +202,10 @@ class Meaning:
 
 
 def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column, *, checked: bool) -> int:
-    """The domain of a table's column, or of a query's column that shows one.
+    """The domain of a table's column, or of a query's output column.
 
-    `checked`: only one whose rules the values have passed. A view's column may have a domain without that.
+    With `checked`, only a domain whose constraints the values have passed. A view's column can have a domain without
+    that.
     """
     if isinstance(column, Column):
         return column.domain
@@ -214,7 +216,7 @@ def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column, *,
 
 
 def not_assigned(name: str) -> QueryError:
-    """The error for the fields of a record that has none yet."""
+    """The error for accessing a field of an unassigned record."""
     return QueryError(
         f'record "{name}" is not assigned yet',
         "55000",

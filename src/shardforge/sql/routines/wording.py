@@ -1,4 +1,4 @@
-"""The words by which the context of an error names a statement of PL/pgSQL.
+"""Names each kind of PL/pgSQL statement, as the context of an error shows it.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_funcs.c (plpgsql_stmt_typename).
 """
@@ -39,7 +39,7 @@ def words_for(statement: syntax.Statement) -> str:
 
 
 def _variant(statement: syntax.Statement) -> str:
-    """The words for a statement that shares its class with another kind, or else nothing."""
+    """The name of a statement that shares its class with another kind; otherwise ""."""
     words = ""
     match statement:
         case syntax.Loop() if statement.condition is not None:
