@@ -1,41 +1,46 @@
-"""This package backs up and restores a running cluster (docs/guides/backup.md). Decision 34 has the reasons.
+"""Backs up and restores a running cluster. See docs/guides/backup.md, and decision 34 for the reasons.
 
-    place     a folder or an object store, and all reading and writing of it
-    folder    the files of a place that is a folder
-    store_errors  the errors of folders and object stores, by each provider's codes
-    threads   the threads that wait for a place
-    layout    the names of our objects there, which alone may be deleted
-    documents the small ones among them
-    header    what opens a place, and its copies
-    keys      the keys in a key file
-    archive   the chain of backups in a place, and their files
-    listing   what a process remembers of the folders of a place
-    blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
-    ownership the cluster that may write to a place
-    creation  makes one backup
-    decisions chooses its steps
-    started   its record while it is unfinished
-    holds     what the cluster keeps for it, and for the next one
-    schedule  makes them at intervals, in the controller or in `backup run`
-    merging   merges runs of small backups at the place
-    levels    decides which backups are merged, and which one a new backup continues
-    state     combines several backups into the state at one moment
-    cutting   cuts the blocks of such a state into pages
-    recovery  restores such a state into a cluster
-    checking  reads a stored backup back
-    upkeep    verification and retention
-    transfer  rows that are longer than a message
-    gauge     progress, for progress bars
-    patience  calls that outlive the loss of a node
+Backups are stored at a *destination*, which is a folder or an object store. A backup holds MVCC row versions. An
+incremental backup builds on a base backup, and a *chain* is a full backup with the incremental ones that follow it. A
+*series* is the sequence of backups that the schedule or `backup run` makes at intervals.
 
-These modules run in the process that makes the backup, node or not. `Cluster` is the interface through which they
-call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
+    place         reads and writes a destination
+    folder        file operations for a destination that is a folder
+    store_errors  translates the errors of folders and of each provider's object store
+    threads       the threads that do blocking I/O on a destination
+    layout        the names of our objects; no other object may be deleted
+    documents     encodes the small JSON objects
+    header        the header that is needed to open a destination, and its copies
+    keys          parses key files
+    archive       the chains of backups at a destination, and their files
+    listing       caches the listing of a destination
+    blocks        the file format: compressed, checksummed, optionally encrypted blocks
+    ownership     records which cluster may write to a destination
+    creation      makes one backup
+    decisions     chooses the steps of a backup
+    started       the record of an unfinished backup
+    holds         the protected timestamps for a backup and for the next one
+    schedule      makes backups at intervals, in the controller or in `backup run`
+    merging       merges runs of small backups at the destination
+    levels        decides which backups to merge, and chooses the base of a new one
+    state         combines several backups into the state at one timestamp
+    cutting       cuts the blocks of such a state into pages
+    recovery      restores such a state into a cluster
+    checking      reads a stored backup back to check it
+    upkeep        verification and retention
+    transfer      splits rows that are larger than a message
+    gauge         estimates progress for progress bars
+    patience      retries calls when a node is lost
 
-    by_workers    has bulk workers read the files of a backup, and write those of a restore
-    whole         makes an empty cluster the same as that of a backup
-    table_copy    what comes with a single table, and which of its links are cut
-    surroundings  the living objects that restored tables can use, and the others that are restored for them
-    missing_roles the roles that are created for restored objects
-    names         looks up and gives out names in the living database
-    borrowing     holds the living objects that restored ones use, until these are committed
+The modules above run in the process that makes the backup, which need not be a node. They call a node through the
+`Cluster` interface. On the node, `local` implements that interface, and `plan` decides what is restored under which
+name. They use these modules:
+
+    by_workers    uses bulk workers to read files for a backup and write files for a restore
+    whole         restores a whole cluster into an empty one
+    table_copy    decides what is restored with a single table, and which links are cut
+    surroundings  maps the dependencies of restored tables to existing objects, or restores them
+    missing_roles creates the roles that restored objects need
+    names         looks up and assigns names in the target database
+    borrowing     locks the existing objects that restored ones use, until the restore commits
 """

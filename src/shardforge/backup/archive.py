@@ -1,11 +1,13 @@
-"""The backups at a place. Each has a folder (`layout`), whose manifest is written last.
+"""Lists, reads and writes the backups at a destination, and works out which of them are usable.
 
-No manifest is ever changed. A merged backup supersedes those whose moments it has, and a survey leaves them out.
-A backup without a manifest is none: whoever makes the next one goes on with it, or removes it. A backup whose
-manifest is damaged, or that lacks a file, is left out with a warning, and so are those that continue it.
+Each backup has a folder (see `layout`). Its manifest is written last and never modified. A folder without a manifest is
+an unfinished backup, which the next attempt resumes or removes. A backup with a corrupt manifest or a missing file is
+skipped with a warning, as are the backups that build on it. A merged backup supersedes the backups whose recovery
+points it covers, and they are no longer listed as usable.
 
-A full backup may be made beside the incremental ones. Once it is finished, the one that spans its moment continues it,
-whatever base its manifest names. So the chain of changes has no hole, and the backups before the full one can go.
+A full backup may be made concurrently with incremental ones (`Backup.beside`). Once it is finished, it becomes the base
+of the incremental backup that spans its timestamp, whichever base that backup's manifest names. So the chain of changes
+has no gap, and the backups before the full one can be pruned.
 """
 
 from __future__ import annotations
@@ -38,11 +40,13 @@ from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Segment, Timeline
 
 RELIST_SECONDS: Final = limits.declare(__name__, "RELIST_SECONDS", 600, small=3)
-"""The whole place is listed again when its newest backup has become this much later. Only that shows what others have
-done to earlier backups."""
+"""The whole destination is listed again once its newest backup has advanced by this interval.
+
+Only a complete listing detects what other processes have done to earlier backups.
+"""
 
 _TAIL_BYTES: Final = limits.declare(__name__, "_TAIL_BYTES", 64 << 10, small=128)
-"""Read of a file at once, as its index is there."""
+"""Number of bytes read from the end of a file in one request, to get its index."""
 _LISTINGS_MAX: Final = 100
 _READ_AT_ONCE: Final = limits.declare(__name__, "_READ_AT_ONCE", 16, small=2)
 
@@ -53,7 +57,7 @@ class Run(Protocol):
     """Runs a function on a thread, as `asyncio.to_thread` does."""
 
     def __call__[S](self, call: Callable[[], S], /) -> Awaitable[S]:
-        """The call's result."""
+        """Return the result of the call."""
         ...
 
 
@@ -73,95 +77,103 @@ class Backup(msgspec.Struct, frozen=True):
     after: Timestamp
     """The backup holds the commits after this timestamp; 0: all of them."""
     since: Timestamp
-    """From this timestamp on, the backup holds every version. Of each row's older versions it holds the last."""
+    """The backup holds every version from this timestamp on. Of a row's older versions it holds only the newest."""
     until: Timestamp
     base: str
-    """The backup whose state is that at `after`; empty: none is needed."""
+    """The id of the backup that provides the state at `after`. Empty for a full backup."""
     files: tuple[File, ...]
     version: str
-    """The version of the product that made the backup."""
+    """The release that made the backup."""
     seconds: float = 0.0
     timeline: tuple[Segment, ...] = ()
-    """The segments that date the timestamps from `since` to `until`."""
+    """The segments that map the timestamps from `since` to `until` to wall-clock times."""
     cluster: str = ""
-    """The id of the cluster; empty if the command or the node was of an earlier release."""
+    """The cluster id. Empty if the command or the node that made the backup was of an earlier release."""
     level: int = 0
-    """0 for a backup as it was made. A merged one has a higher level than its parts."""
+    """0 for an unmerged backup. A merged backup has a higher level than its parts."""
     subfolder: str = ""
-    """Where a merged backup lies in the folder of its id. The names of its files begin with this."""
+    """The subfolder of a merged backup, inside the folder named by its id. Its file names have this prefix."""
     merged_at: Timestamp = Timestamp(0)
-    """The timestamp of the newest backup at the place when the merge ended."""
+    """The timestamp of the newest backup at the destination when the merge finished."""
     beside: bool = False
-    """Whether it is a full backup that was made beside incremental ones, which go on from it."""
+    """Whether this is a full backup that was made concurrently with incremental ones, which then build on it."""
     lineage: Lineage = Lineage()
     ends: bytes = b""
     """The `until` of each backup that was merged into this one (`lineage.ends_of`)."""
     key: str = ORIGINAL
-    """The id of the key that has encrypted it, if the place is encrypted."""
+    """The id of the encryption key, if the destination is encrypted."""
     overlaps: tuple[Timestamp, ...] | None = None
-    """The `until` of other backups behind `after` that its cluster has proved to be its own. None: as in release 0.5.0,
-    nobody has asked."""
+    """The `until` of other backups later than `after` that the cluster has confirmed as its own.
+
+    None if this was not checked, as in backups of release 0.5.0.
+    """
 
     @property
     def folder(self) -> str:
-        """The folder of its manifest. A merged backup has the id of its last part, but a folder of its own."""
+        """The folder of the manifest. A merged backup has the id of its last part, but its own folder."""
         return f"{self.id}/{self.subfolder}" if self.subfolder else self.id
 
     @property
     def time_us(self) -> int:
-        """The time whose state it brings, in microseconds since 1970."""
+        """The wall-clock time of `until`, in microseconds since 1970."""
         return Timeline(self.timeline).time_of(self.until)
 
     @property
     def size(self) -> int:
-        """Stored bytes."""
+        """The stored size in bytes."""
         return sum(file.size for file in self.files)
 
     @property
     def full(self) -> bool:
-        """Whether it needs no other."""
+        """Whether this is a full backup, which needs no base."""
         return not self.base
 
     @property
     def first(self) -> Timestamp:
-        """Its first moment. Before its lineage began, the cluster may have had commits that it has lost since."""
+        """The earliest recovery point.
+
+        It is never before the start of the lineage, because the cluster may have lost commits from before then.
+        """
         return min(max(self.since, self.lineage.began), self.until)
 
     def has(self, at: Timestamp) -> bool:
-        """Whether it brings a moment, with those that it continues."""
+        """Whether this backup, together with its chain, can restore the state at a timestamp."""
         return self.first <= at <= self.until
 
     def stands_for(self, backup: str) -> bool:
-        """Whether it is the backup of that id, or a merged one that has the moment of that one."""
+        """Whether this is the backup with the given id, or a merged backup that covers its timestamp."""
         if not self.level:
             return backup == self.id
         return id_of(self.after) < backup and id_of(self.since) <= backup <= self.id
 
 
 class Folder(NamedTuple):
-    """What lies under one backup's id."""
+    """The contents of the folder of one backup id."""
 
     names: Names
     backups: list[Backup]
-    """Those whose manifests were read."""
+    """The backups whose manifests could be read."""
     faults: dict[str, str]
-    """What is wrong with a manifest or with its files, by the manifest's folder."""
+    """The problem with each faulty manifest or its files, keyed by the manifest's folder."""
 
 
 class Survey(NamedTuple):
-    """The finished backups at a place."""
+    """The finished backups at a destination, classified as usable, unusable or superseded."""
 
     usable: list[Backup]
-    """The usable backups, in order. The manifests of each, and of all that it continues, can be read."""
+    """The usable backups, oldest first. The manifests of each one's whole chain are readable."""
     unusable: dict[str, str]
-    """Why each of the others cannot be restored, by its folder."""
+    """The reason why each unusable backup cannot be restored, keyed by its folder."""
     superseded: list[Backup]
-    """Those that are still there, although a usable merged backup has all their moments."""
+    """The backups that still exist although a usable merged backup covers all their recovery points."""
     folders: Mapping[str, Folder]
-    """The listing that all this was made from."""
+    """The listing from which the survey was computed."""
 
     def without_manifest(self, after: str) -> list[str]:
-        """The backups after an id that have lost their manifests. One that is being made has its `started` instead."""
+        """Return the ids later than `after` of the backups that have lost their manifests.
+
+        A backup in progress does not count. It is recognized by its `started` file.
+        """
         return [
             name
             for name, folder in sorted(self.folders.items())
@@ -170,17 +182,20 @@ class Survey(NamedTuple):
 
     @property
     def locked(self) -> dict[str, str]:
-        """Those of the unusable backups whose key is missing."""
+        """The backups that are unusable because their key is missing."""
         return {name: why for name, why in self.unusable.items() if isinstance(why, MissingKey)}
 
 
 def id_of(timestamp: Timestamp) -> str:
-    """The name of a backup: the timestamp whose state it brings, written as a time in UTC."""
+    """Return the id of the backup that ends at a timestamp, which is that timestamp formatted as UTC."""
     return f"{datetime.fromtimestamp(timestamp // 1_000_000, UTC):%Y%m%dT%H%M%S}.{timestamp % 1_000_000:06}Z"
 
 
 class Archive:
-    """The backups at a place. Made by `open`. Its keys never change, so no backup is written with two."""
+    """The backups at one destination. Create it with `open`.
+
+    The keys of an instance never change, so a backup is never written with two different keys.
+    """
 
     def __init__(
         self,
@@ -191,45 +206,45 @@ class Archive:
         token: Callable[[], str] = secrets.token_hex,
         process: Process | None = None,
     ) -> None:
-        """`run`: carries out what computes for a while and holds no interpreter; `token`: something new each time."""
+        """`run` executes CPU-heavy calls that release the GIL. `token` returns a unique string on each call."""
         self.place = place
         self.header = header
         self.codec = codec
         self.run, self.token, self.process = run, token, process or this_process()
         self.unmergeable: dict[str, StorageError] = {}
-        """Why a merge could not read some backups, by their folders. It does not try them again."""
+        """The backups that a merge could not read, with the error, keyed by folder. Merges do not retry them."""
         self.listed_claim = 0
-        """The number of the last claim that was listed. Earlier ones may have expired."""
+        """The highest claim number in the last listing. Earlier claims may have expired."""
         self._listing: Listing[Folder] = Listing()
         self._last: Survey | None = None
         self._listed_until = Timestamp(0)
-        """The newest backup that was known when the whole place was last listed."""
+        """The timestamp of the newest known backup when the whole destination was last listed."""
         self._warned: set[str] = set()
 
     @classmethod
     async def open(cls, place: Place, key: Path | bytes | None = None, *, create: bool = False) -> Archive:
-        """The archive there; `create`: begin one if there is none. `key`: a key file, or what is in one.
+        """Open the archive at a destination. With `create`, initialize one if there is none.
 
-        Raises QueryError for a missing or wrong key.
+        `key` is the path or the contents of a key file. Raises QueryError for a missing or wrong key.
         """
         file = await read_key_file(key) if isinstance(key, Path) else None if key is None else KeyFile(key)
         return cls(place, *await unlock(place, file, create=create))
 
     async def has_old_keys(self) -> bool:
-        """Whether the key file has changed since. Whoever keeps an archive for long must then open another."""
+        """Whether the key file has changed since `open`. If so, a long-running caller must open a new archive."""
         return self.codec.file is not None and await self.codec.file.has_changed()
 
     @property
     def damaged(self) -> dict[str, StorageError]:
-        """The backups in which a merge has found damage that no listing shows, by their folders."""
+        """The backups in which a merge found corruption that a listing cannot detect, keyed by folder."""
         return {folder: error for folder, error in self.unmergeable.items() if error.sqlstate == "XX001"}
 
     async def is_there(self) -> bool:
-        """Whether the place still has this header."""
+        """Whether the destination still has this archive's header."""
         return await read_header(self.place) == self.header
 
     async def keep_header(self) -> None:
-        """Store the header wherever it is missing, also in the full backups of earlier releases. See `check_header`."""
+        """Store the header wherever it is missing, including full backups of earlier releases. See `check_header`."""
         await check_header(self.place, self.header)
         survey = await self.remembered()
         for full in (backup.id for backup in survey.usable if backup.full):
@@ -237,32 +252,36 @@ class Archive:
                 await self.folder(full)
 
     async def revive(self) -> bool:
-        """Put the header back after all its copies have expired, if a known manifest proves that this is the place."""
+        """Rewrite the header after all its copies have expired, and return whether the destination has it now.
+
+        This is done only if a known manifest proves that the destination is still the same one.
+        """
         names, known = await self.place.names(), (await self.remembered()).folders.values()
         if not any(f"{backup.folder}/manifest" in names for folder in known for backup in folder.backups):
             return False
-        await self.survey()  # the full backups have gone with their copies
+        await self.survey()  # the full backups have expired along with their copies of the header
         await self.place.put_new(HEADER, documents.encoded(self.header))
         return await self.is_there()
 
     # ---- backups ---------------------------------------------------------------------------------
 
     async def backups(self) -> list[Backup]:
-        """The finished ones that can be restored, in order. Each of the others is logged once."""
+        """Return the usable backups, oldest first. Each unusable one is logged once."""
         return self.warned(await self.survey()).usable
 
     def warned(self, survey: Survey) -> Survey:
-        """Log the backups that a survey leaves out, unless the last one did so too, and return it."""
+        """Log the unusable backups of a survey that the previous call did not report, and return the survey."""
         for name in sorted(survey.unusable.keys() - self._warned):
-            log.warning("backup %s is left out: %s", name, survey.unusable[name])
+            log.warning("backup %s is skipped: %s", name, survey.unusable[name])
         self._warned = set(survey.unusable)
         return survey
 
     async def survey(self, start: str = "") -> Survey:
-        """List the place, and read the manifests that were not read before.
+        """List the destination, and read the manifests that are not cached yet.
 
-        With the id `start`, only the folders from that one on are listed, and the earlier ones are remembered.
-        The whole place is still listed the first time, after `RELIST_SECONDS`, and when something seems to be missing.
+        If `start` is given, only the folders from that id on are listed, and the cached listing is used for earlier
+        ones. The whole destination is still listed the first time, after `RELIST_SECONDS`, and when something appears
+        to be missing.
         """
         last = self._last
         if start and last is not None and last.usable and not self._is_stale(last):
@@ -271,7 +290,7 @@ class Archive:
             has_newest = bool(survey.usable) and survey.usable[-1].until >= last.usable[-1].until
             if has_newest and survey.unusable.keys() <= last.unusable.keys():
                 return survey
-        before, self._listed_until = self._listed_until, _newest_in(last)  # others need not list it too meanwhile
+        before, self._listed_until = self._listed_until, _newest_in(last)  # so that other tasks skip the listing
         try:
             await self._look(Scope())
         except BaseException:
@@ -282,33 +301,33 @@ class Archive:
         return survey
 
     async def recent(self) -> Survey:
-        """A survey that lists only the newest known backup and what has come after it."""
+        """Return a survey that lists only the newest known backup and later ones."""
         last = self._last
         return await self.survey(last.usable[-1].id if last is not None and last.usable else "")
 
     async def known(self) -> Survey:
-        """What is `remembered`, unless the whole place is due to be listed."""
+        """Return the cached survey, unless a complete listing is due."""
         return await (self.survey() if self._last is None or self._is_stale(self._last) else self.remembered())
 
     async def folder(self, backup: str) -> Folder | None:
-        """List the folder of one id anew; None if it is empty."""
+        """List the folder of one backup id again. Returns None if it is empty."""
         await self._look(Scope(backup, backup))
         return self._listing.folders.get(backup)
 
     async def folder_among_new(self, backup: str) -> Folder | None:
-        """The same, by a listing that also shows all folders behind the newest known backup."""
+        """Like `folder`, but the listing also covers all folders after the newest known backup."""
         await self._look(Scope(min(backup, id_of(Timestamp(_newest_in(await self.remembered()) + 1)))))
         return self._listing.folders.get(backup)
 
     def is_long_unlisted(self, now: Timestamp) -> bool:
-        """Whether the whole place is overdue to be listed. At short intervals a chore lists it earlier."""
+        """Whether a complete listing is overdue. With short backup intervals, a background chore does it earlier."""
         return 0 < self._listed_until <= now - 2 * RELIST_SECONDS * 1_000_000
 
     def _is_stale(self, survey: Survey) -> bool:
         return _newest_in(survey) - self._listed_until >= RELIST_SECONDS * 1_000_000
 
     async def remembered(self) -> Survey:
-        """A survey of what was listed before, which never asks the place."""
+        """Return a survey of the cached listing, without accessing the destination."""
         while (survey := self._last) is None or survey.folders is not self._listing.folders:
             self._last = await self.run(partial(_survey, self._listing.folders))
         return survey
@@ -317,7 +336,10 @@ class Archive:
         await self._listing.renew(scope, partial(self._folders_in, scope))
 
     async def _folders_in(self, scope: Scope) -> dict[str, Folder]:
-        """List some folders. A listing is no snapshot, so it is repeated while it shows a new fault or a removal."""
+        """List the folders in a scope.
+
+        A listing is not a snapshot, so it is repeated as long as it shows a new fault or a removed manifest.
+        """
         is_one = scope.first == scope.last
         listing = partial(self.place.names, *((scope.first, "") if is_one else ("", scope.first)))
         before = [folder for name, folder in self._listing.folders.items() if scope.has(name)]
@@ -330,14 +352,15 @@ class Archive:
             read = await self._manifests(listed, before)
             found = await self.run(partial(_folders, listed, read))
             seen = {name for folder in found.values() for name in folder.faults}
-            # A manifest that has gone meanwhile may have been merged into one that the listing lacks.
+            # A manifest that has disappeared since the listing may have been merged into a backup that the listing
+            # lacks.
             if (seen <= faults and None not in read.values()) or names == (later := await listing()):
                 return found
             names, before, faults = later, list(found.values()), faults | seen
         raise StorageError(f"could not list the backups: they changed during each of {_LISTINGS_MAX} attempts")
 
     async def _manifests(self, listed: Mapping[str, Names], before: Sequence[Folder]) -> dict[str, Backup | str | None]:
-        """Read the manifests that are new or have another size. Only damage changes one."""
+        """Read the manifests that are new or whose size has changed. Only corruption changes a manifest."""
         known = {
             (f"{backup.folder}/manifest", folder.names.sizes[f"{backup.folder}/manifest"]): backup
             for folder in before
@@ -353,7 +376,7 @@ class Archive:
         return read
 
     async def _manifest(self, name: str) -> Backup | str | None:
-        """The backup, or what is wrong with its manifest; None if it was removed meanwhile."""
+        """Return the backup, or a description of the manifest's problem, or None if it has been removed."""
         found = await self.document(name, Backup)
         if isinstance(found, Backup) and not (
             0 < found.until < 2**57
@@ -365,9 +388,10 @@ class Archive:
         return found
 
     async def unfinished(self, survey: Survey | None = None) -> dict[str, Started | None]:
-        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged.
+        """Return the backups without a manifest, by id. The value is None if `started` is missing or corrupt.
 
-        That leaves out those of a missing key, and those that others continue: their manifests may yet be put back.
+        Backups whose key is missing are omitted. So are those without a readable `started` that other backups build on,
+        because their manifests may still be put back.
         """
         survey = await self.survey() if survey is None else survey
         broken = (one for name in survey.unusable for one in survey.folders[name.partition("/")[0]].backups)
@@ -382,34 +406,34 @@ class Archive:
         return found
 
     async def write(self, name: str, document: msgspec.Struct, *, once: bool = False) -> None:
-        """Write a document, such as a manifest. `once`: leave one of that name as it is."""
+        """Write a document, such as a manifest. With `once`, an existing document is not overwritten."""
         put = self.place.put_new if once else self.place.put
         await put(name, self.codec.seal_document(documents.encoded(document), name))
 
     async def document[S](self, name: str, kind: type[S]) -> S | str | None:
-        """The document, or why it cannot be read; None if there is none."""
+        """Return the document, or the reason why it cannot be read, or None if it does not exist."""
         return await documents.read(self.place, self.codec, name, kind)
 
     async def discard(self, names: Sequence[str]) -> None:
-        """Remove files that no backup needs. Where deleting is not allowed they stay, and do no harm."""
+        """Delete files that no backup needs. If deletion is not permitted they remain, which is harmless."""
         try:
             await self.place.delete(names)
         except StorageError as error:
             log.warning("%s", error.message)
 
     async def discard_unfinished(self, backup: str) -> bool:
-        """Discard the folder of a backup if that is still unfinished, and return whether it was."""
+        """Delete the folder of a backup if it is still unfinished, and return whether it was."""
         folder = await self.folder(backup)
         if folder is None or not folder.names.is_unfinished:
             return False
         if f"{backup}/header" in folder.names.sizes:
-            await check_header(self.place, self.header)  # this may be its last copy
+            await check_header(self.place, self.header)  # this may be the last copy of the header
         await self.discard(sorted(folder.names.sizes))
         await self.folder(backup)
         return True
 
     async def remove(self, backup: str) -> None:
-        """Remove a backup: first what makes it one."""
+        """Delete a backup, starting with its manifests."""
         for names in by_folder(await self.place.names(backup)).values():
             await self.place.delete(names.manifests)
             await self.place.delete(sorted(names.sizes.keys() - names.manifests))
@@ -418,7 +442,7 @@ class Archive:
     # ---- files -----------------------------------------------------------------------------------
 
     async def index(self, name: str, size: int) -> FileIndex:
-        """A file's index. Raises StorageError XX001."""
+        """Read the index of a file. Raises StorageError XX001."""
         if size < blocks.END_BYTES:
             raise blocks.damaged(name)
         start = max(0, size - _TAIL_BYTES)
@@ -433,12 +457,12 @@ class Archive:
         return blocks.read_index(self.codec, stored, crc, name)
 
     async def pairs(self, name: str, block: Block) -> Pairs:
-        """A block's pairs. Raises StorageError XX001."""
+        """Read the key-value pairs of a block. Raises StorageError XX001."""
         stored = await self.place.part(name, block.offset, block.length)
         return await self.run(partial(blocks.read_block, self.codec, stored, block, name))
 
     async def packed(self, name: str, block: Block) -> bytes:
-        """A block's pairs, still compressed. Raises StorageError XX001."""
+        """Read a block without decompressing it. Raises StorageError XX001."""
         stored = await self.place.part(name, block.offset, block.length)
         return await self.run(partial(blocks.packed_block, self.codec, stored, block, name))
 
@@ -478,15 +502,16 @@ def _survey(listed: Mapping[str, Folder]) -> Survey:
         if backup.folder not in folders:
             fault = "cannot be restored" if backup.base in there else "is missing"
             faults[backup.folder] = f"backup {backup.base} {fault}, which {backup.id} continues"
-    folders.update(backup.id for backup in usable)  # a merged backup has outlived the damage of its last part
+    folders.update(backup.id for backup in usable)  # a merged backup stays usable if its last part is corrupt
     return Survey(usable, {name: why for name, why in sorted(faults.items()) if name not in folders}, hidden, listed)
 
 
 def _linked(backups: Sequence[Backup]) -> list[Backup]:
-    """Those that lead back to a full one, in order. One whose base was merged into another continues that one.
+    """Return the backups whose chains lead back to a full backup, oldest first, with their bases resolved.
 
-    The merged one may reach further than that base. No harm comes of it, as both backups have those later changes.
-    For the same reason, a backup continues a full one that was made beside it, if it spans the moment of that one.
+    If a base was merged into another backup, the merged backup becomes the base. It may extend past the original base,
+    which is harmless because both backups contain those later changes. For the same reason, a concurrent full backup
+    becomes the base of the backup that spans its timestamp.
     """
     linked: list[Backup] = []
     ids: set[str] = set()
@@ -503,15 +528,18 @@ def _linked(backups: Sequence[Backup]) -> list[Backup]:
 
 
 def _goes_on_from(backup: Backup, full: Backup) -> bool:
-    """Whether the two together have each moment of the incremental one. A copy of its cluster has the same id."""
+    """Whether `full` can be the base of `backup` without the loss of a recovery point.
+
+    The cluster id alone does not prove this, because a copy of the cluster has the same id.
+    """
     is_spanned = backup.after <= full.until < backup.until and full.since <= backup.since
     return is_spanned and backup.cluster == full.cluster and (backup.overlaps is None or remembers(backup, full.until))
 
 
 def superseded(backups: Iterable[Backup], by: Iterable[Backup]) -> list[Backup]:
-    """Those of some backups whose moments are all in one merged backup among `by`. A full backup is never superseded.
+    """Return the `backups` whose recovery points are all covered by a single merged backup in `by`.
 
-    Of two merges of the same parts the earlier one counts, so all processes agree on it.
+    A full backup is never superseded. Of two merges of the same parts the earlier one wins, so all processes agree.
     """
     merged = {backup.folder: backup for backup in by if backup.level}
     asked = {backup.folder: backup for backup in backups if not backup.full}
@@ -530,7 +558,7 @@ def superseded(backups: Iterable[Backup], by: Iterable[Backup]) -> list[Backup]:
 
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
-    """The backups that a restore of a usable one needs: a full backup and those after it."""
+    """Return the backups needed to restore the usable backup `last`, starting with the full backup."""
     by_id = {backup.id: backup for backup in backups}
     found = [last]
     while found[-1].base:
@@ -539,17 +567,17 @@ def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
 
 
 def timeline_of(backups: Sequence[Backup]) -> Timeline:
-    """The timeline that dates all that some backups hold."""
+    """Return a timeline that covers all timestamps in the backups."""
     return Timeline(sorted({segment for backup in backups for segment in backup.timeline}))
 
 
 def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
-    """The spans of timestamps that can be restored, each one in them; one with two equal ends is a single moment."""
+    """Yield the restorable timestamp ranges, with inclusive ends. Equal ends denote a single recovery point."""
     return joined((backup.first, backup.until) for backup in backups)
 
 
 def joined(spans: Iterable[tuple[Timestamp, Timestamp]]) -> Iterator[tuple[Timestamp, Timestamp]]:
-    """The spans in order, with those that touch each other as one."""
+    """Yield the ranges in order, coalescing those that touch or overlap."""
     first = last = Timestamp(0)
     for start, end in sorted(spans):
         if start > last:

@@ -1,12 +1,13 @@
-"""The files of a backup: blocks of pairs, an index behind them, and an end that says where it is.
+"""Defines the format of backup files: blocks of key-value pairs, followed by an index and a footer.
 
-    block ... block  index  end:20      end: position of the index (8), its length (4), its CRC-32C (4), "SFB1"
+    block ... block  index  footer:20      footer: index offset (8), its length (4), its CRC-32C (4), "SFB1"
 
-A block is a list of (engine key, value) in MessagePack, compressed by Zstandard. The index is a `FileIndex`, made the
-same way. Blocks and index have a CRC-32C as stored, so that they can be verified without the key.
+A block is a MessagePack list of (engine key, value), compressed with Zstandard. The index is a `FileIndex`, encoded the
+same way. The CRC-32C of a block or index covers the stored bytes, so it can be verified without the key.
 
-Encrypted, each of them is a nonce (12 bytes) and what AES-256-GCM makes of the compressed bytes, bound to the place
-where it stands: blocks cannot be exchanged. The cipher's key comes from a key of the key file and the place's salt.
+With encryption, each block and the index is stored as a 12-byte nonce followed by the AES-256-GCM ciphertext of the
+compressed bytes. The file name and position are authenticated as associated data, so blocks cannot be swapped. The
+cipher key is derived from a key in the key file and the destination's salt.
 """
 
 from __future__ import annotations
@@ -30,18 +31,21 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 FILE_BYTES: Final = limits.declare(__name__, "FILE_BYTES", 24 << 20, small=1500)
-"""A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
+"""A file ends with the block that reaches this size. The limit keeps a file within memory that the heap reuses."""
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
 _NONCE_BYTES: Final = 12
 _KEY_LABEL: Final = re.compile(rb"key ([0-9a-f]{8})\n")
-"""A document begins with this unless the original key has sealed it. So a missing key is not taken for damage."""
+"""The prefix of a document that is encrypted with any key but the original one.
+
+It distinguishes a missing key from corruption.
+"""
 
 Pairs = list[tuple[bytes, bytes]]
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True):
-    """Where a block is, and what it holds."""
+    """The index entry of a block: its position, checksum and key range."""
 
     offset: int
     length: int
@@ -57,9 +61,9 @@ class FileIndex(msgspec.Struct, frozen=True):
 
     blocks: tuple[Block, ...]
     cursor: bytes
-    """Where the next file of the backup goes on; empty: this is the last one."""
+    """The cursor at which the backup's next file starts. Empty in the last file."""
     start: bytes | None = None
-    """The cursor at which the file begins. Merged files and those of release 0.4.0 do not tell it."""
+    """The cursor at which this file starts. None in merged files and in files of release 0.4.0."""
 
 
 _pairs = msgspec.msgpack.Decoder(Pairs)
@@ -67,7 +71,10 @@ _index = msgspec.msgpack.Decoder(FileIndex)
 
 
 class Codec:
-    """Compresses and, with a key, encrypts. Calls take milliseconds and do not hold the interpreter: use threads."""
+    """Compresses data and, if there is a key, encrypts it.
+
+    Calls take milliseconds and release the GIL, so run them on a thread.
+    """
 
     def __init__(
         self,
@@ -76,20 +83,20 @@ class Codec:
         file: KeyFile | None = None,
         nonce: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """The first of the `keys` encrypts, and any of them decrypts. They were read from `file`."""
+        """The first of `keys` encrypts, and any of them can decrypt. `file` is the key file they were read from."""
         self.keys, self.file, self._nonce = keys, file, nonce
         self.key = keys[0].id if keys else ORIGINAL
-        """The id of the key that writes."""
+        """The id of the key that encrypts new data."""
         self._ciphers = {key.id: _cipher(key.secret, salt) for key in keys}
 
     def seal_document(self, data: bytes, name: str) -> bytes:
-        """The bytes to store for a document, such as a manifest. Without a key it stays readable."""
+        """Return the bytes to store for a document, such as a manifest. Without a key it stays plain text."""
         if not self.keys:
             return data
         return (b"" if self.key == ORIGINAL else f"key {self.key}\n".encode()) + self.seal(data, name)
 
     def open_document(self, stored: bytes, name: str) -> bytes | MissingKey:
-        """The data of a document. Raises StorageError XX001."""
+        """Return the contents of a stored document. Raises StorageError XX001."""
         if not self.keys:
             return stored
         label = _KEY_LABEL.match(stored)
@@ -99,29 +106,29 @@ class Codec:
         return self.open(sealed, name)
 
     def seal(self, data: bytes, where: str) -> bytes:
-        """The bytes to store."""
+        """Compress and encrypt data for storage at `where`."""
         return self.seal_compressed(compressed(data), where)
 
     def seal_compressed(self, packed: bytes, where: str) -> bytes:
-        """The bytes to store, for data that is compressed already."""
+        """Like `seal`, for data that is already compressed."""
         if not self.keys:
             return packed
         nonce = self._nonce(_NONCE_BYTES)
         return nonce + self._ciphers[self.key].encrypt(nonce, packed, where.encode())
 
     def decrypt(self, stored: bytes, where: str) -> bytes:
-        """The compressed form of the data that was sealed at `where`. Raises StorageError XX001."""
+        """Decrypt the data that was sealed at `where`, without decompressing it. Raises StorageError XX001."""
         if not self.keys:
             return stored
         from cryptography.exceptions import InvalidTag
 
         for cipher in self._ciphers.values():
-            with suppress(InvalidTag, ValueError):  # it is another key's, or is shorter than a nonce
+            with suppress(InvalidTag, ValueError):  # wrong key, or the data is shorter than a nonce
                 return cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
         raise damaged(where)
 
     def open(self, stored: bytes, where: str) -> bytes:
-        """Open the data that was sealed at `where`. Raises StorageError XX001."""
+        """Decrypt and decompress the data that was sealed at `where`. Raises StorageError XX001."""
         return _decompressed(self.decrypt(stored, where), where)
 
 
@@ -141,8 +148,8 @@ def _decompressed(packed: bytes, where: str) -> bytes:
 
 
 def damaged(where: str) -> StorageError:
-    """The error for bytes that are not what was written."""
-    return StorageError(f"the backup is damaged: {where}", "XX001")
+    """Return the error for corrupt backup data."""
+    return StorageError(f"the backup is corrupt: {where}", "XX001")
 
 
 def crc_of(data: bytes) -> int:
@@ -151,7 +158,7 @@ def crc_of(data: bytes) -> int:
 
 
 class FileWriter:
-    """One file being filled."""
+    """Builds one backup file in memory."""
 
     def __init__(self, codec: Codec, where: str) -> None:
         self._codec = codec
@@ -161,7 +168,7 @@ class FileWriter:
         self.size = 0
 
     def add(self, data: bytes, first: bytes, last: bytes, count: int, *, is_compressed: bool) -> None:
-        """One more block of pairs."""
+        """Append a block of pairs."""
         stored = self._codec.seal_compressed(data if is_compressed else compressed(data), f"{self.where}:{self.size}")
         self._blocks.append(Block(self.size, len(stored), crc_of(stored), first, last, count))
         self._parts.append(stored)
@@ -169,11 +176,11 @@ class FileWriter:
 
     @property
     def count(self) -> int:
-        """How many pairs it holds."""
+        """The number of pairs in the file."""
         return sum(block.count for block in self._blocks)
 
     def finish(self, cursor: bytes, start: bytes | None = None) -> bytes:
-        """The file's bytes."""
+        """Return the complete file, with its index and footer."""
         contents = FileIndex(tuple(self._blocks), cursor, start)
         index = self._codec.seal(msgspec.msgpack.encode(contents), f"{self.where}:index")
         return b"".join((*self._parts, index, _END.pack(self.size, len(index), crc_of(index), _MAGIC)))
@@ -183,7 +190,7 @@ END_BYTES: Final = _END.size
 
 
 def index_place(end: bytes, where: str) -> tuple[int, int, int]:
-    """Position, length and checksum of a file's index, from its last bytes. Raises StorageError XX001."""
+    """Parse a file's footer into the offset, length and checksum of the index. Raises StorageError XX001."""
     if len(end) != END_BYTES or not end.endswith(_MAGIC):
         raise damaged(where)
     position, length, crc, _ = _END.unpack(end)
@@ -191,19 +198,19 @@ def index_place(end: bytes, where: str) -> tuple[int, int, int]:
 
 
 def read_index(codec: Codec, stored: bytes, crc: int, where: str) -> FileIndex:
-    """A file's index. Raises StorageError XX001."""
+    """Verify and decode a file's index. Raises StorageError XX001."""
     if crc_of(stored) != crc:
         raise damaged(f"{where}, its index")
     return _index.decode(codec.open(stored, f"{where}:index"))
 
 
 def read_block(codec: Codec, stored: bytes, block: Block, where: str) -> Pairs:
-    """A block's pairs. Raises StorageError XX001."""
+    """Verify and decode a block. Raises StorageError XX001."""
     return _pairs.decode(_decompressed(packed_block(codec, stored, block, where), f"{where}:{block.offset}"))
 
 
 def packed_block(codec: Codec, stored: bytes, block: Block, where: str) -> bytes:
-    """A block's pairs, still compressed. Raises StorageError XX001."""
+    """Verify and decrypt a block without decompressing it. Raises StorageError XX001."""
     if len(stored) != block.length or crc_of(stored) != block.crc:
         raise damaged(f"{where}, at byte {block.offset}")
     return codec.decrypt(stored, f"{where}:{block.offset}")

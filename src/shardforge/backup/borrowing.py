@@ -1,6 +1,7 @@
-"""The living objects that restored ones name. A restore holds them while it commits, as DDL does.
+"""Locks the existing objects that restored objects refer to, as DDL would, while a restore commits.
 
-This is also the last guard of a plan: whatever has made it, a restored object is never linked to a living one.
+The code calls these objects *borrowed* or *lent*. This module is also the final check on a restore plan: however the
+plan was made, a restored object never gets a link reference (`Kind.LINK`) to an existing object.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from shardforge.sql.stored.references import ROLES, Kind, Reference, references
 
 
 class LentType(NamedTuple):
-    """A living domain or row type whose values the restored rows hold."""
+    """An existing domain or row type whose values occur in the restored rows."""
 
     database: int
     oid: int
@@ -30,7 +31,7 @@ class LentType(NamedTuple):
 
 
 def lent_types(inside: CatalogSnapshot, lent: Iterable[int]) -> tuple[LentType, ...]:
-    """The types among lent objects that DDL can change, with those that they are made of."""
+    """Return the types among `lent` that DDL can alter, including the types that they are composed of."""
     found: dict[int, LentType] = {}
     waiting = list(lent)
     while waiting:
@@ -55,7 +56,7 @@ def _changeable_type(inside: CatalogSnapshot, oid: int) -> Domain | RowType | No
 async def hold_lent_types(catalog: CatalogStore, owner: LockOwner, types: Iterable[LentType]) -> None:
     """Lock the types, and raise 42704 if one has changed since the plan was made (rule R12).
 
-    Until the restore commits, DDL does not know of its rows, and so neither checks nor converts them.
+    DDL cannot see the restored rows until the restore commits, so it neither checks nor converts them.
     """
     for database, oid, meaning in types:
         await _hold(catalog, owner, database, oid)
@@ -67,9 +68,9 @@ async def hold_lent_types(catalog: CatalogStore, owner: LockOwner, types: Iterab
 
 
 async def hold_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequence[Change]) -> None:
-    """Let nobody drop the living objects that the restored ones name, until `owner` releases its locks.
+    """Lock the existing objects that restored ones refer to, so that none is dropped until `owner` unlocks.
 
-    Raises: QueryError 42704 or 3D000 when one was dropped since the plan was made, 0A000 for a link to one.
+    Raises QueryError 42704 or 3D000 if one was dropped since the plan was made, and 0A000 for a link to one.
     """
     for (database, oid), user in (await run_preemptible(_borrowed, changes)).items():
         await _hold(catalog, owner, database, oid)
@@ -85,7 +86,10 @@ async def _hold(catalog: CatalogStore, owner: LockOwner, database: int, oid: int
 
 
 def _borrowed(changes: Sequence[Change]) -> dict[tuple[int, int], str]:
-    """The name of a restored object for each (database, oid) of a living one. Roles are in the database 0."""
+    """Map the (database, oid) of each borrowed object to the name of a restored object that uses it.
+
+    Roles have database 0.
+    """
     named = [(change, change.descriptor.name, references(change.descriptor)) for change in changes if change.descriptor]
     made = {oid for _, _, found in named for kind, oid in found if kind is Kind.OWN}
     borrowed = {}
@@ -98,13 +102,13 @@ def _borrowed(changes: Sequence[Change]) -> dict[tuple[int, int], str]:
                 raise unsupported(f'restoring "{name}" without an object that it is a part of')
             if kind in ROLES:
                 borrowed[0, oid] = name
-            elif not is_whole:  # a whole database has all that its objects name
+            elif not is_whole:  # a restore of a whole database includes everything that its objects refer to
                 borrowed[change.database_id, oid] = name
     return borrowed
 
 
 def _living(catalog: CatalogStore, database_id: int, oid: int) -> Descriptor | None:
-    """The descriptor that has an oid. Raises: QueryError 3D000."""
+    """Return the existing descriptor with an oid, if any. Raises QueryError 3D000."""
     for database in catalog.databases():
         if database_id in (0, database.id):
             return database if oid == database_id else _holder(catalog.current(database.name), oid)

@@ -1,10 +1,10 @@
-"""The node's side of backups and of restores: bulk workers do all that concerns single rows.
+"""Runs the per-row work of backups and restores in a node's bulk workers.
 
-    backup    links to a replica's files -> a worker chooses the versions -> pages
-    restore   pages -> a worker gives new numbers and writes sorted files -> the shards' logs
+    backup    links to a replica's files -> a worker selects the versions -> pages
+    restore   pages -> a worker renumbers the keys and writes sorted files -> the shards' logs
 
-A job lasts over many calls, and waits a while for the next one. It holds nothing that a call needs: after a pause, or
-at another node, a new job goes on from the call's cursor.
+A worker job spans many calls, and stays idle for a limited time between them. No call depends on the state of a job:
+after a pause, or on another node, a new job resumes from the call's cursor.
 """
 
 from __future__ import annotations
@@ -36,22 +36,22 @@ from shardforge.txn.feeds.history import History, Place, Wanted
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 4 << 20, small=600)
 IDLE_SECONDS: Final = 30.0
 READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0)
-"""The answer has no page if no worker can read it there."""
+"""The response is empty if no worker on that node can read the page."""
 _OF_THIS_NODE: Final = ("58000", "58030")
-"""A worker has ended, or a disk has failed."""
+"""The SQLSTATEs of failures that are local to this node: a worker has exited, or a disk has failed."""
 
 log = logging.getLogger("shardforge.backup")
 
 
 class _Waiting:
-    """Jobs between two calls."""
+    """The worker jobs that are idle between two calls."""
 
     def __init__(self) -> None:
         self._jobs: dict[Hashable, tuple[Work, asyncio.TimerHandle]] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     def take(self, name: Hashable) -> Work | None:
-        """Return the job that waits under a name. It is the caller's from now on."""
+        """Remove and return the idle job with this name. The caller takes ownership of it."""
         if name not in self._jobs:
             return None
         work, timer = self._jobs.pop(name)
@@ -59,18 +59,18 @@ class _Waiting:
         return work
 
     def has(self, name: Hashable) -> bool:
-        """Whether a job waits under a name."""
+        """Whether there is an idle job with this name."""
         return name in self._jobs
 
     async def keep(self, name: Hashable, work: Work) -> None:
-        """Let a job wait for the next call. A job in place costs nothing to begin, so it ends now."""
+        """Keep a job for the next call. An in-process job is free to start, so it is closed instead."""
         if work.plain or name in self._jobs:
             await work.close()
         else:
             self._jobs[name] = work, asyncio.get_running_loop().call_later(IDLE_SECONDS, self.end, name)
 
     def end(self, name: Hashable) -> None:
-        """End the job that waits under a name, if there is one."""
+        """Close the idle job with this name, if there is one."""
         work = self.take(name)
         if work is not None:
             task = spawn(work.close())
@@ -79,7 +79,7 @@ class _Waiting:
 
 
 class FilePages:
-    """Has the pages of backups read from the files of a replica: of this process's, or else of the leader's."""
+    """Reads backup pages from a replica's files, using this process's replica or else the leader's."""
 
     def __init__(self, coordinator: Coordinator, history: History, workers: Workers) -> None:
         self._coordinator = coordinator
@@ -89,7 +89,7 @@ class FilePages:
         self._waiting = _Waiting()
 
     def serve(self) -> None:
-        """Read pages for other processes, which lack a replica of a shard that is led here."""
+        """Serve page requests from other processes that have no replica of a shard that this process leads."""
         self._coordinator.membership.calls.answer(READ_PAGE, self._on_read)
 
     async def _on_read(self, _sender: int, asked: tuple[Wanted, bytes]) -> list[Page]:
@@ -97,13 +97,13 @@ class FilePages:
         return [] if page is None else [page]
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
-        """Return the page at a cursor, or None if it is not for a worker. Raises as `History.page` does."""
+        """Return the page at a cursor, or None if it should be read without a worker. Raises like `History.page`."""
         place = Place.of(cursor)
         if place.is_end:
             return None
         shard = self._coordinator.router.shard_of(place.key)
         if wanted.after and place == Place(shard.descriptor.span.start):
-            return None  # most shards have few changes. A worker takes over where a page of rows ends inside a shard
+            return None  # most shards have few changes, so a worker takes over only if a page ends inside the shard
         return await self._read_here(wanted, cursor) or await self._read_at_leader(shard, wanted, cursor)
 
     async def _read_at_leader(self, shard: Shard, wanted: Wanted, cursor: bytes) -> Page | None:
@@ -116,8 +116,9 @@ class FilePages:
             return None
         try:
             pages = await membership.calls.to_process(process, READ_PAGE, (wanted, cursor))
-        except DatabaseError as error:  # the rows are asked of whoever leads by now, who refuses too if that is right
-            log.debug("node %s has read no page of a backup: %s", shard.node, error)
+        # Fall back to reading rows from the current leader, which fails too if the error is real.
+        except DatabaseError as error:
+            log.debug("node %s could not read a backup page: %s", shard.node, error)
             return None
         return pages[0] if pages else None
 
@@ -127,10 +128,10 @@ class FilePages:
             if work is None:
                 return None
             packed: Packed = await undone_by(work.call("page", kind=Packed), work.close)
-        except StorageError as error:  # a backup is most needed when a disk is full or failing
+        except StorageError as error:  # fall back, because a backup is needed most when a disk is full or failing
             if error.sqlstate == "XX000":
                 raise
-            log.debug("a page of a backup is read without a worker: %s", error)
+            log.debug("reading a backup page without a worker: %s", error)
             return None
         behind = Place.of(packed.behind)
         if behind.version:
@@ -166,30 +167,33 @@ class FilePages:
 
 
 class FileLanding:
-    """Stores the pages of restores, as sorted files unless they are small."""
+    """Ingests the pages of restores as sorted files. Small pages are written directly."""
 
     def __init__(
         self, coordinator: Coordinator, workers: Workers, announce: Callable[[Marks], Awaitable[None]]
     ) -> None:
-        """`announce` tells the controller which rows are to come."""
+        """`announce` reports the key distribution of the upcoming rows to the controller."""
         self._announce = announce
         self._coordinator = coordinator
         self._workers = workers
         self._chooser = Chooser(workers)
         self._waiting = _Waiting()
         self._turn = asyncio.Lock()
-        """Pages come several at a time, and share one worker."""
+        """Serializes the pages, which arrive concurrently but share one worker."""
         self._came: dict[int, int] = {}
-        """The bytes that each attempt to restore has brought to this node."""
+        """The bytes that this node has received, per restore attempt."""
 
     def is_worth_files(self, size: int) -> bool:
-        """Whether a backup of this many bytes may have enough rows for a worker."""
+        """Whether a backup of this size may have enough rows to justify a worker."""
         return size >= self._chooser.threshold("restore")
 
     async def store(
         self, attempt: int, plan: Plan, keys: Keys, data: bytes, check: Callable[[], Awaitable[None]]
     ) -> int:
-        """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
+        """Store a page and return its row count.
+
+        `check` is called once the write has its timestamp, and raises if the restore has ended.
+        """
         size = size_of(data)
         came = self._came[attempt] = self._came.get(attempt, 0) + size
         waits = self._turn.locked() or self._waiting.has(attempt) or self.is_worth_files(size)
@@ -200,7 +204,8 @@ class FileLanding:
         except StorageError as error:
             if error.sqlstate not in _OF_THIS_NODE:
                 raise
-            raise NetworkError(error.message, "08006") from error  # the page is sent again, perhaps to another node
+            # Makes the client resend the page, perhaps to another node.
+            raise NetworkError(error.message, "08006") from error
 
     async def _write_here(self, writes: list[Pair], check: Callable[[], Awaitable[None]]) -> int:
         async def store() -> None:
@@ -235,12 +240,12 @@ class FileLanding:
         return count
 
     async def _make_room(self, ahead: Marks) -> None:
-        """Have the page's shard cut before it is filled. A later split would rewrite all its files."""
+        """Ask for the page's shard to be split before it is filled. A later split would rewrite all its files."""
         try:
             if len(ahead) > 1:
                 await self._announce(ahead)
         except DatabaseError as error:
-            log.debug("the rows of a restore are not announced: %s", error)
+            log.debug("could not announce the rows of a restore: %s", error)
 
     async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         taken: Renumbered = await work.call("take", data, kind=Renumbered)
@@ -259,6 +264,6 @@ class FileLanding:
         return taken.count
 
     def forget(self, attempt: int) -> None:
-        """A restore is over."""
+        """Release the resources of a restore attempt that has ended."""
         self._came.pop(attempt, None)
         self._waiting.end(attempt)

@@ -1,4 +1,4 @@
-"""Reads a stored backup to learn whether it is whole. `verify` does that, and a merge before it replaces its parts."""
+"""Reads a stored backup back to check its integrity. Used by `verify`, and by a merge before it replaces its parts."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ async def problem_of(
     *,
     unpacks: bool = True,
 ) -> str:
-    """Read a backup, and return the first thing that is wrong with it.
+    """Read a backup, and return a description of its first problem, or an empty string.
 
-    Unless it `unpacks` the blocks, only their checksums are compared, which does not hold the interpreter.
+    If `unpacks` is false, blocks are not decompressed and only their checksums are verified, which releases the GIL.
     """
     problem = ""
     for file in backup.files:

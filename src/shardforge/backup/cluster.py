@@ -1,6 +1,7 @@
-"""The interface through which a backup or a restore calls a cluster.
+"""Defines the interface through which a backup or a restore calls a cluster.
 
-`local` answers it in any node, `shardforge.client` over gRPC.
+`local` implements it in every node, and `shardforge.client` implements it over gRPC. The cluster retains old row
+versions for backups by means of named protected timestamps. Their names start with the destination's id (`place`).
 """
 
 from __future__ import annotations
@@ -21,40 +22,41 @@ from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
 NO_WORKER = "53400"
-"""The SQLSTATE of a page for which the node has no worker now. It is sent again until there is one."""
+"""The SQLSTATE with which a node rejects a page while it has no free worker. The client retries until it has."""
 PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=4.0)
-"""How long old versions are kept for a backup that is not heard of."""
+"""How long old versions are retained for a backup that stops renewing its protected timestamp."""
 DELETIONS_SECONDS = 35 * 86400.0
-"""How long deleted keys are remembered for the next backup."""
+"""How long deleted keys are retained for the next backup."""
 NO_TIMESTAMP = Timestamp(0)
 PAGE_BYTES = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=300)
-"""A page ends with the pair that reaches this."""
+"""A page ends with the pair that reaches this size."""
 
 
 def full_protection(place: str) -> str:
-    """The name under which is kept what has changed since the last full backup at a place."""
+    """Return the name of the protected timestamp for the changes since a destination's last full backup."""
     return f"{place}=full"
 
 
 def newest_protection(place: str) -> str:
-    """The name under which the cluster notes its newest backup at a place, before the place has it."""
+    """Return the name under which the cluster records its newest backup, before the manifest is written."""
     return f"{place}=newest"
 
 
 def scheduled_protection(place: str) -> str:
-    """The beginning of the names under which the controller's attempts at a place keep what they read."""
+    """Return the name prefix of the protected timestamps of the controller's backup attempts."""
     return f"{place}+scheduled-"
 
 
 def beside_protection(place: str) -> str:
-    """The same for its full backups beside the others, which outlast many of those."""
+    """Like `scheduled_protection`, for concurrent full backups, which outlast many incremental attempts."""
     return f"{scheduled_protection(place)}full-"
 
 
 def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: ProtectedTimestamp) -> ProtectedTimestamp:
-    """The protection that `Cluster.keep` leaves where there was one. It gives up no version that a place still lacks.
+    """Combine an existing protected timestamp with the one that `Cluster.keep` requests.
 
-    Several commands may work at one place, and end in any order. So the one that asks may not know what is kept.
+    The result never releases a version that the destination still lacks. Several commands may work on one destination
+    and finish in any order, so the caller may not know what is currently protected.
     """
     if name.endswith(newest_protection("")):
         return replace(new, timestamp=max(old.timestamp, new.timestamp))
@@ -67,7 +69,7 @@ def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: Protected
 
 
 class PlaceState(NamedTuple):
-    """The backups to one place that the cluster knows. Times are microseconds since 1970; 0: there is none."""
+    """The cluster's view of the backups at one destination. Times are microseconds since 1970, or 0 for none."""
 
     place: str
     last_us: int
@@ -77,7 +79,7 @@ class PlaceState(NamedTuple):
 
 
 def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[PlaceState]:
-    """The places that the cluster keeps something for."""
+    """Return the state of each destination for which the cluster has a protected timestamp."""
     found = []
     for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(OF_SLOT)}):
         last, full = protected.get(place), protected.get(full_protection(place))
@@ -89,27 +91,27 @@ def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) 
 
 
 class Held(msgspec.Struct, frozen=True):
-    """Old versions are kept from a timestamp on."""
+    """The result of `Cluster.hold`: a new protected timestamp, and the cluster's records of earlier backups."""
 
     timestamp: Timestamp
     last: Timestamp
-    """The backup of this cluster at the same place since which it knows what has changed; 0: none."""
+    """The timestamp of this cluster's backup at the destination since which it can report changes. 0 if none."""
     full: Timestamp
-    """The same timestamp for the last full backup."""
+    """Like `last`, for the last full backup."""
     size_bytes: int
-    """About how much the cluster holds, each row once."""
+    """The approximate size of the cluster's data, counting each row once."""
     timeline: tuple[Segment, ...] = ()
-    """The segments that date the three timestamps, and all between them."""
+    """The segments that map these three timestamps, and all between them, to wall-clock times."""
     cluster: str = ""
     """The cluster's id."""
     newest: Timestamp = Timestamp(0)
-    """No backup of this cluster at the place is later."""
+    """An upper bound on the timestamps of this cluster's backups at the destination."""
     keep_seconds: float = 0.0
-    """For how long it still keeps every change since `last`; 0: it does not keep them."""
+    """The remaining time for which the cluster retains every change since `last`. 0 if it does not retain them."""
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Versions in the order of their keys, as the store keeps them."""
+    """A batch of row versions in key order, in the store's encoding."""
 
     data: bytes
     """A list of (key, value) in MessagePack; empty when there are none."""
@@ -117,30 +119,30 @@ class Page(msgspec.Struct, frozen=True):
     first: bytes
     last: bytes
     cursor: bytes
-    """The place from which to go on; empty: this was the last page."""
+    """The cursor from which to continue. Empty if this is the last page."""
     passed: float
-    """About which part of all that is stored has been looked at."""
+    """The approximate fraction of the stored data that has been scanned."""
     is_compressed: bool = False
-    """Whether `data` is compressed already, as a block of a backup is."""
+    """Whether `data` is already compressed, like a backup block."""
 
 
 class Landing(msgspec.Struct, frozen=True):
-    """A restore that takes data."""
+    """The result of `Cluster.begin_restore`: which data the restore still needs, and notices for the user."""
 
     spans: Sequence[tuple[bytes, bytes]]
-    """The spans whose keys are wanted, as the backup has them."""
+    """The key spans to send, as they appear in the backup."""
     position: bytes
-    """Everything up to this key is there, from an attempt before."""
+    """An earlier attempt has stored everything up to this key."""
     notices: Sequence[str]
     losses: Mapping[str, str] = {}
     """The kind of each notice that reports a loss."""
 
 
 class Cluster(Protocol):
-    """A running cluster. Each method raises DatabaseError."""
+    """A running cluster. Every method can raise DatabaseError."""
 
     async def hold(self, name: str) -> Held:
-        """Keep old versions from now on, under a name: the place's, and what is behind a `+`."""
+        """Protect old versions from now on. `name` is the destination's id, a `+` and a suffix."""
         ...
 
     async def keep(
@@ -153,31 +155,31 @@ class Cluster(Protocol):
         since: Timestamp = NO_TIMESTAMP,
         must_exist: bool = False,
     ) -> None:
-        """Keep the versions from a timestamp on for longer, or only what is deleted (`versions` False).
+        """Extend the protection of the versions from a timestamp on, or only of deletions if `versions` is false.
 
-        Under a place's name, `since` says from when on the place has every change. See `renewed`.
-        `must_exist`: raise 55000 unless something is kept under that name.
+        If `name` is a destination's id, `since` is the timestamp from which the destination has every change. See
+        `renewed`. With `must_exist`, raises 55000 unless a protected timestamp with that name exists.
         """
         ...
 
     async def release(self, name: str) -> None:
-        """Keep nothing more under that name."""
+        """Release the protected timestamp with this name."""
         ...
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """A page of versions."""
+        """Read the page of versions at `cursor`."""
         ...
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """Begin, or go on with, the restore of that name. `catalog`: its rows, in MessagePack."""
+        """Begin or resume the restore with this name. `catalog` holds the backup's catalog rows in MessagePack."""
         ...
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
-        """Take a page, and return how many rows were stored. With it everything up to `position` is there."""
+        """Store a page and return its row count. `position` is the key up to which all data has been stored."""
         ...
 
     async def finish_restore(self, name: str) -> None:
-        """Let what was restored be seen, all of it at once."""
+        """Make everything that was restored visible atomically."""
         ...
 
     async def cancel_restore(self, name: str) -> None:

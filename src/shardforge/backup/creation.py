@@ -1,17 +1,18 @@
-"""Making a backup: one moment of the whole cluster, read page by page while everybody goes on.
+"""Makes one backup: a snapshot of the whole cluster, read page by page without blocking other work.
 
     protect old versions  ->  `started`  ->  pages, in key order  ->  `manifest`  ->  protect what the next one needs
 
-Whoever comes after an interrupted one finds `started` and the finished files, and goes on behind the last of them, at
-the same moment; unless the cluster has given up what it kept for it. Then its files are removed, and another begins.
+After an interruption, the next attempt finds `started` and the finished files, and resumes after the last file at the
+same timestamp. If the cluster has released the protected timestamp by then, the files are deleted and a new backup
+begins. `decisions` chooses each step, and this module executes it.
 
-`decisions` chooses each step, and this module carries it out.
+Making a backup never loses a recovery point. While the cluster retains every change for a destination, each backup to
+that destination includes those changes. Only a backup made by `backup run` lets the cluster release them, and only as
+far as the destination has them without a gap.
 
-No backup costs a moment. While the cluster keeps every change for a place, each backup there carries them. Only one of
-`backup run` lets the cluster give them up, and only as far as the place has them without a gap.
-
-A series does not stop for a full backup. It only begins one, just before an incremental backup that so spans its
-moment. `finish_full` then takes it up like an interrupted one, while the incremental backups go on.
+A series of backups does not pause for a full backup. It only writes the full backup's `started`, just before an
+incremental backup, which therefore spans its timestamp. `finish_full` then resumes it like an interrupted backup, while
+the incremental backups continue.
 """
 
 from __future__ import annotations
@@ -51,19 +52,19 @@ from shardforge.scheduler.waiting import spawn
 from shardforge.txn.feeds.history import Wanted
 
 FULL_SECONDS: Final = limits.declare(__name__, "FULL_SECONDS", 7 * 86400, small=5)
-"""After this long a backup is a full one again, so that older ones can go."""
+"""Age of a chain at which the next backup is a full one, so that older backups can be pruned."""
 SIGN_SECONDS: Final = 3.0
 
 
 class _Draft(NamedTuple):
-    """A backup as far as it is stored."""
+    """The part of an unfinished backup that has been stored."""
 
     id: str
     started: Started
     files: list[File]
     cursor: bytes
     suffix: str = ""
-    """The names of this attempt's files end so. A file of an earlier attempt may yet arrive, and must replace none."""
+    """The suffix of this attempt's file names. A late upload from an earlier attempt must not overwrite a file."""
 
 
 async def create(
@@ -78,13 +79,13 @@ async def create(
     on_full: Callable[[], None] = lambda: None,
     progress: Progress = silent,
 ) -> Backup:
-    """Make a backup of this moment; of what changed since the last one, if that is known and not `full`.
+    """Make a backup of the current state. It is incremental if the changes are known and `full` is false.
 
-    `keep_seconds`: for so long the cluster keeps every change, so that the next backup lets any moment be restored.
-    `take_over`: the place may be another cluster's. Without it, that raises ForeignPlaceError.
-    `scheduled`: this process is the controller, so no earlier controller is at work any more.
-    `in_series`: the caller does the long work beside its backups, by `finish_full` and by pruning.
-    `on_full` is called when a full backup begins that is left to `finish_full`.
+    - `keep_seconds`: how long the cluster retains every change, so that the next backup can restore any point in time.
+    - `take_over`: accept a destination that belongs to another cluster, which otherwise raises ForeignPlaceError.
+    - `scheduled`: this process is the controller, so no earlier controller is still making backups.
+    - `in_series`: the caller runs the slow work, `finish_full` and pruning, concurrently with its backups.
+    - `on_full`: called when a full backup is started and left for `finish_full` to complete.
     """
     asked = Asked(full or take_over, take_over, keep_seconds, scheduled, in_series, FULL_SECONDS)
     with ExitStack() as ending:
@@ -99,7 +100,10 @@ class _Attempt:
         self._progress, self._ending = progress, ending
         self._name = name = archive.header.place
         self._hold = (scheduled_protection(name) if asked.scheduled else f"{name}+") + archive.token()
-        """The name of its own protected timestamp. An attempt that was given up may still be heard of."""
+        """The name of this attempt's protected timestamp.
+
+        It is unique, because calls of an abandoned attempt may still arrive.
+        """
 
     async def make(self, on_full: Callable[[], None]) -> Backup:
         cluster, archive, asked = self._cluster, self._archive, self._asked
@@ -125,10 +129,10 @@ class _Attempt:
         return backup
 
     async def _facts(self, survey: Survey, held: Held, *, has_changes: bool) -> Facts:
-        """Claim the place, and let the cluster and the listing catch up with each other."""
+        """Claim the destination, and reconcile the cluster's records with the listing."""
         cluster, archive, asked = self._cluster, self._archive, self._asked
         claim, lineage = await admit(archive, survey.usable, held, take_over=asked.take_over)
-        # Another backup may have ended before the hold, and files may have gone in a long interval.
+        # Another backup may have finished before the hold, and files may have disappeared during a long interval.
         if not decisions.has_all(survey, held) or archive.is_long_unlisted(held.timestamp):
             survey = await archive.survey()
         may_adopt = asked.keep_seconds and not asked.full
@@ -139,14 +143,14 @@ class _Attempt:
         return Facts(held, has_changes, claim, lineage, archive.codec.key, survey.usable, unfinished, archive.damaged)
 
     async def _choose(self, facts: Facts, on_full: Callable[[], None]) -> _Draft:
-        """Take steps until a backup is signed by this process."""
+        """Execute the steps that `decisions` chooses until this process owns a new or resumed backup."""
         cluster, archive = self._cluster, self._archive
         while True:
             facts = facts._replace(usable=(await archive.remembered()).usable)
             match step := decisions.next_step(self._asked, facts):
                 case Refuse(_, started):
-                    if await holds.still_held(cluster, replace(started, hold=self._hold)):  # its own must expire
-                        raise QueryError(f"process {started.process} is making a backup there", "55006")
+                    if await holds.still_held(cluster, replace(started, hold=self._hold)):  # do not renew its hold
+                        raise QueryError(f"process {started.process} is making a backup at this destination", "55006")
                 case Begin():
                     return await self._begin(step, facts, on_full)
                 case Resume(name, started):
@@ -162,7 +166,7 @@ class _Attempt:
 
     async def _begin(self, step: Begin, facts: Facts, on_full: Callable[[], None]) -> _Draft:
         cluster, archive = self._cluster, self._archive
-        # A place that lets nothing be deleted also keeps the full backups that cannot be finished any more.
+        # A destination that forbids deletion also retains full backups that can no longer be finished.
         if step.is_full_due and not (step.begun_full and await holds.still_held(cluster, step.begun_full)):
             on_full()
             self._ending.enter_context(holds.renewed(cluster, await self._begin_full(step.started)))
@@ -174,13 +178,13 @@ class _Attempt:
         return _Draft(name, started, [], b"")
 
     async def _begin_full(self, planned: Started) -> Started:
-        """Give the moment of a planned backup to a full one, which `finish_full` makes."""
+        """Start a full backup at the timestamp of a planned backup. `finish_full` completes it."""
         cluster, (_, since, until) = self._cluster, planned.wanted
         hold = (beside_protection(self._name) if self._asked.scheduled else f"{self._name}+") + self._archive.token()
         started = replace(planned, wanted=Wanted(Timestamp(0), since, until), base="", hold=hold, beside=True)
         await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
         await self._archive.write(f"{id_of(until)}/started", self._signed(started))
-        await holds.still_held(cluster, started)  # for longer, now that somebody will find it
+        await holds.still_held(cluster, started)  # extend the hold, now that `started` refers to it
         return started
 
     def _signed(self, started: Started) -> Started:
@@ -197,10 +201,10 @@ async def finish_full(
     progress: Progress = silent,
     on_file: Callable[[], None] = lambda: None,
 ) -> Backup | None:
-    """Make the full backup that a series has begun before its `newest` backup; None if there is none.
+    """Complete the full backup that a series started before its `newest` backup. Returns None if there is none.
 
-    No standby meets it before an incremental backup that spans it, so none that keeps up has to read it.
-    `on_file` is called for each file that is stored.
+    The full backup appears only after an incremental backup that spans it, so a standby that keeps up never has to read
+    it. `on_file` is called after each file is stored.
     """
     began, survey = asyncio.get_running_loop().time(), await archive.known()
     unfinished = await _unfinished(archive, survey, newest.cluster if scheduled else None)
@@ -210,7 +214,7 @@ async def finish_full(
         if draft is None:
             await patient(partial(cluster.release, started.hold))
             if await archive.discard_unfinished(name) and is_wanted:
-                raise StorageError(f"backup {name} cannot be finished any more, and begins anew", "55000")
+                raise StorageError(f"backup {name} can no longer be finished, and will be restarted", "55000")
             continue
         await _sign(archive, name, signed)
         draft = await _store(cluster, archive, draft, progress, on_file)
@@ -235,7 +239,7 @@ async def _store(
     try:
         with holds.renewed(cluster, draft.started):
             draft = await _read_all(cluster, archive, draft, progress, on_file)
-    except BaseException:  # a node outlives its attempt, and the next one may be asked of another node
+    except BaseException:  # give up ownership: the node keeps running, and the retry may go to another node
         await _sign(archive, draft.id, replace(draft.started, process=NOBODY))
         raise
     await _complete(archive, draft)
@@ -267,10 +271,10 @@ async def _tidy(cluster: Cluster, archive: Archive, draft: _Draft) -> None:
 
 
 async def _sign(archive: Archive, name: str, started: Started) -> None:
-    """Note which process makes the backup, if the place takes that soon."""
+    """Record which process is making the backup. Waits at most `SIGN_SECONDS`, and ignores failure."""
 
     async def write() -> None:
-        with suppress(DatabaseError):  # some places let nothing be replaced
+        with suppress(DatabaseError):  # some destinations forbid overwriting
             await archive.write(f"{name}/started", started)
 
     writing = spawn(write())
@@ -281,13 +285,16 @@ async def _sign(archive: Archive, name: str, started: Started) -> None:
 
 
 def _note_making(archive: Archive, name: str, ending: ExitStack) -> None:
-    """Keep other tasks of this process away from a backup. A node makes those of gRPC beside those of its schedule."""
+    """Mark a backup as in progress, so that other tasks of this process leave it alone.
+
+    A node can make backups for gRPC clients concurrently with scheduled ones.
+    """
     archive.process.making.add(backup := (archive.header.place, name))
     ending.callback(archive.process.making.discard, backup)
 
 
 async def _unfinished(archive: Archive, survey: Survey, controls: str | None) -> dict[str, Unfinished]:
-    """The unfinished backups of a survey. `controls`: the cluster whose schedule asks."""
+    """Return the unfinished backups of a survey. `controls` is the cluster's id if the caller is its schedule."""
     found, own = {}, archive.process
     for name, started in (await archive.unfinished(survey)).items():
         is_making = (archive.header.place, name) in own.making
@@ -299,12 +306,13 @@ async def _unfinished(archive: Archive, survey: Survey, controls: str | None) ->
 async def _resumed(
     cluster: Cluster, archive: Archive, name: str, started: Started, progress: Progress
 ) -> _Draft | None:
-    """Where an interrupted backup goes on; None if it could not be finished, or not be restored then.
+    """Return the stored part of an interrupted backup, or None if it could not be finished or then restored.
 
-    Several attempts may have stored a file of one number. Only one that begins where the last has ended is taken.
+    Several attempts may have stored a file with the same number. A file is accepted only if it starts where the
+    previous one ends.
     """
     folder = await archive.folder(name)
-    if folder is None or not folder.names.is_unfinished:  # its process has ended it since the first listing
+    if folder is None or not folder.names.is_unfinished:  # its process finished it after the first listing
         return None
     sizes = folder.names.sizes
     if started.base and not any(
@@ -327,7 +335,7 @@ async def _resumed(
                 if error.sqlstate != "XX001":
                     raise
                 return None
-            # Release 0.4.0 does not tell where a file begins, and names all as a first attempt does.
+            # Release 0.4.0 does not record where a file starts, and names all files as a first attempt does.
             if index.start == cursor or (index.start is None and are_first):
                 files.append(File(file.partition("/")[2], sizes[file], sum(block.count for block in index.blocks)))
                 cursor, are_first = index.cursor, are_first and file == f"{stem}.sfb"
@@ -343,7 +351,7 @@ def _stem(backup: str, number: int) -> str:
 
 
 async def _complete(archive: Archive, draft: _Draft) -> None:
-    """Add the header. Raises StorageError 55006 if another process has removed or replaced what the backup needs."""
+    """Store the header. Raises StorageError 55006 if another process has removed or replaced a needed file."""
     await archive.keep_header()
     folder = await archive.folder_among_new(draft.id)
     sizes = {} if folder is None else folder.names.sizes
@@ -358,7 +366,7 @@ async def _complete(archive: Archive, draft: _Draft) -> None:
 async def _read_all(
     cluster: Cluster, archive: Archive, draft: _Draft, progress: Progress, on_file: Callable[[], None]
 ) -> _Draft:
-    """Read what is left, a page ahead of the file that is written."""
+    """Read and store the remaining pages, prefetching one page ahead of the writer."""
     name, started, files, cursor, suffix = draft
     gauge = Gauge(progress, started.size_bytes)
 
@@ -389,7 +397,7 @@ async def _read_all(
             data = await archive.run(partial(writer.finish, cursor, start))
             await archive.place.put(writer.where, data)
             files.append(File(writer.where.partition("/")[2], len(data), writer.count))
-            del data  # the next file takes its memory
+            del data  # so that the next file can reuse the memory
             on_file()
             if not cursor:
                 gauge.end()

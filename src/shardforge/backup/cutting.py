@@ -1,12 +1,13 @@
-"""Cuts a chain of backups into the pages of a restore, without looking at their rows.
+"""Cuts a chain of backups into the pages of a restore, without decoding their rows.
 
     full backup   |   block   |   block   |   block   |
     increment     |          block    :       |   block   |
     pages         |                   :   |  ...
 
-A page has what each backup holds of one stretch of keys. A block that lies within a page stays compressed. One that
-reaches beyond it is unpacked, and cut between two keys that a bisection finds. So each byte is sent once, and memory
-holds a block or two of each backup. A node's worker applies the backups to one another (`restored_pages`).
+A page contains each backup's data for one key range. A block that lies entirely within a page stays compressed. A block
+that extends beyond the page is decompressed and split between two keys, found by binary search. So each byte is sent
+once, and only one or two blocks of each backup are in memory. A worker on the node applies the backups on top of each
+other (`restored_pages`).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from shardforge.sql.bulk.restored_pages import Marks, unpacked, unpacked_size
 from shardforge.storage import mvcc
 
 Source = AsyncGenerator[tuple[Block, bytes]]
-"""The blocks of one backup in the order of their keys, each with its compressed bytes."""
+"""The blocks of one backup in key order, each with its compressed bytes."""
 Page = list[list[memoryview]]
 
 _LONG_LIST: Final = b"\xdd"
-"""In MessagePack, a length of four bytes follows this mark."""
+"""The MessagePack type byte of an array with a four-byte length."""
 _MARK_STEP: Final = 8
-"""The distance between two marks is about one in this many of their distance from the page."""
+"""The gap between two marks is about their distance from the current page divided by this number."""
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
@@ -41,9 +42,9 @@ _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
 async def pages_of(
     sources: Sequence[Source], run: Run, behind: bytes, page_bytes: int
 ) -> AsyncGenerator[tuple[Page, bytes]]:
-    """Yield the pages with the keys after `behind`, each with its last key. The versions of a key stay together.
+    """Yield the pages with the keys after `behind`, each with its last key. A key's versions stay in one page.
 
-    Pages double up to `page_bytes`, so a restore soon has a position.
+    The page size doubles until it reaches `page_bytes`, so that a restore records progress early.
     """
     fronts = [_Front(source, run) for source in sources]
     share = page_bytes // max(1, len(fronts) - 1)
@@ -56,7 +57,7 @@ async def pages_of(
             page: Page = [[] for _ in fronts]
             size, high = 0, b""
             while any(front.last for front in fronts) and (not size or size < min(sent, page_bytes)):
-                # The full backup has most of the bytes, so its blocks are cut only where the others are dense.
+                # The full backup has most of the bytes, so its blocks are split only where the other backups are dense.
                 ends = [fronts[0].last] + [await front.reach(share) for front in fronts[1:]]
                 high = min(filter(None, ends))
                 for blocks, front in zip(page, fronts, strict=True):
@@ -71,14 +72,14 @@ async def pages_of(
 
 
 class Outlook:
-    """Tells where the rest of a backup lies, so that shards are cut before they are filled."""
+    """Describes the key distribution of a backup's remaining data, so that shards are split before they fill."""
 
     def __init__(self, blocks: Sequence[Block]) -> None:
         self._keys = [mvcc.key_of(block.last) for block in blocks]
         self._sums = list(accumulate((block.length for block in blocks), initial=0))
 
     def after(self, key: bytes) -> Marks:
-        """The key and ever sparser ones behind it, as `Blocks.ahead` has them."""
+        """Return `key` and increasingly sparse marks after it, in the format of `Blocks.ahead`."""
         first = place = bisect_right(self._keys, key)
         marks = [(key, 0)]
         while place < len(self._keys):
@@ -89,7 +90,7 @@ class Outlook:
 
 
 class _Opened:
-    """An unpacked block, with the place of each pair in it."""
+    """A decompressed block, with the offset of each pair."""
 
     def __init__(self, block: memoryview) -> None:
         self._data = unpacked(block)
@@ -102,17 +103,17 @@ class _Opened:
         return mvcc.key_of(_decode_pair(self._data[self._starts[place] : self._starts[place + 1]])[0])
 
     def reach(self, start: int, size: int) -> int:
-        """The place of the pair with which those from `start` on have so many bytes, or that of the last one."""
+        """Return the index of the pair at which the pairs from `start` on reach `size` bytes, or the last index."""
         return bisect_left(self._starts, self._starts[start] + size, start + 1, self.count) - 1
 
     def part(self, start: int, end: int) -> memoryview:
-        """Some pairs as a block."""
+        """Encode the pairs from `start` to `end` as a block."""
         pairs = self._data[self._starts[start] : self._starts[end]]
         return memoryview(b"".join((_LONG_LIST, (end - start).to_bytes(4), pairs)))
 
 
 class _Front:
-    """The first block of a backup that is not wholly taken."""
+    """A read position in one backup: its first block that has not been fully consumed."""
 
     def __init__(self, source: Source, run: Run) -> None:
         self._source = source
@@ -120,10 +121,10 @@ class _Front:
         self._block = memoryview(b"")
         self._opened: _Opened | None = None
         self._taken = 0
-        """How many of its pairs are taken."""
+        """The number of consumed pairs in the block."""
         self._first = b""
         self.last = b""
-        """The block's last key; empty: the backup is at its end."""
+        """The block's last key. Empty when the backup is exhausted."""
 
     async def advance(self) -> None:
         """Go to the next block."""
@@ -141,14 +142,14 @@ class _Front:
         return self._opened
 
     async def reach(self, size: int) -> bytes:
-        """The key up to which the block has about so many more bytes."""
+        """Return the key that lies about `size` bytes further on in the block."""
         if unpacked_size(self._block) <= size:
             return self.last
         opened = await self._open()
         return opened.key(opened.reach(self._taken, size))
 
     async def take(self, high: bytes) -> list[memoryview]:
-        """Hand out all versions up to a key, as blocks."""
+        """Consume all versions up to and including the key `high`, and return them as blocks."""
         taken = []
         while self.last and self._first <= high:
             if self.last <= high and not self._taken:

@@ -1,4 +1,4 @@
-"""What an attempt at a backup does next, given the listing and the cluster's protected timestamps. PURE."""
+"""Decides the next step of a backup attempt, from the listing and the cluster's protected timestamps. PURE."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Asked(NamedTuple):
     scheduled: bool
     in_series: bool
     full_seconds: float
-    """A chain ends at this age."""
+    """The age of a chain at which a full backup is due."""
 
 
 class Unfinished(NamedTuple):
@@ -38,29 +38,30 @@ class Unfinished(NamedTuple):
 
 
 class Facts(NamedTuple):
-    """What an attempt has learnt of the cluster and of the place."""
+    """The state of the cluster and of the destination, as an attempt has observed it."""
 
     held: Held
     has_changes: bool
-    """Whether the cluster has every change since `held.last`."""
+    """Whether the cluster retains every change since `held.last`."""
     claim: int
     lineage: Lineage
     key: str
-    """The id of the key that writes."""
+    """The id of the key that encrypts new data."""
     usable: Sequence[Backup]
     unfinished: Mapping[str, Unfinished]
     damaged: Collection[str]
-    """The folders of the usable backups in which wrong bytes were found."""
+    """The folders of the usable backups in which corruption was found."""
 
     def without(self, name: str) -> Facts:
-        """The facts once an unfinished backup is dealt with."""
+        """Return the facts without an unfinished backup that has been handled."""
         return self._replace(unfinished={other: one for other, one in self.unfinished.items() if other != name})
 
 
 class Refuse(NamedTuple):
-    """Fail, because another command runs on this machine. So slow commands of a timer do not pile up.
+    """Fail because another backup command is running on this machine.
 
-    A program may outlive its failed attempt, so this holds only while the cluster has that backup's moment.
+    This keeps slow commands that a timer starts from piling up. A program may keep running after its attempt has
+    failed, so the refusal applies only while the cluster still protects that backup's timestamp.
     """
 
     name: str
@@ -68,13 +69,13 @@ class Refuse(NamedTuple):
 
 
 class Discard(NamedTuple):
-    """Remove an unfinished backup that nobody will finish."""
+    """Delete an unfinished backup that no process will finish."""
 
     name: str
 
 
 class Resume(NamedTuple):
-    """Go on with an interrupted backup, or discard it if its moment cannot be read any more."""
+    """Resume an interrupted backup, or discard it if its timestamp can no longer be read."""
 
     name: str
     started: Started
@@ -84,14 +85,14 @@ class Begin(NamedTuple):
     """Make a new backup."""
 
     started: Started
-    """Its record, which still lacks the process and the name of the protected timestamp."""
+    """The backup's record, still without the process and the name of the protected timestamp."""
     is_full_due: bool
-    """Whether a full backup is to begin beside it, unless `begun_full` can still be finished."""
+    """Whether to start a concurrent full backup, unless `begun_full` can still be finished."""
     begun_full: Started | None
 
 
 def next_step(asked: Asked, facts: Facts) -> Refuse | Discard | Resume | Begin:
-    """The next step. Neither a series nor a take-over ever waits for another backup."""
+    """Choose the next step. A series or a take-over never waits for another backup."""
     steps = [_step_for(name, one, asked, facts) for name, one in sorted(facts.unfinished.items())]
     resumable = [step for step in steps if isinstance(step, Resume)]
     if first := next((step for step in steps if isinstance(step, Refuse | Discard)), None):
@@ -102,9 +103,9 @@ def next_step(asked: Asked, facts: Facts) -> Refuse | Discard | Resume | Begin:
 
 
 def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse | Discard | Resume | None:
-    """None: the backup is left alone."""
+    """Choose the step for one unfinished backup. Returns None to leave it alone."""
     started = one.started
-    if started is None:  # it may be what is left of a large backup that the series is pruning
+    if started is None:  # it may be the remainder of a large backup that the series is pruning
         return None if asked.in_series else Discard(name)
     if one.maker not in _GONE:
         are_commands = started.by_command and not (asked.in_series or asked.take_over)
@@ -116,7 +117,7 @@ def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse 
             return None  # see `left_fulls`
         if not is_asked_again or name < last_full(facts.usable):
             return Discard(name)
-    # Without a file, a later moment costs no more.
+    # If no file has been stored yet, restarting at a later timestamp costs nothing.
     is_worth_it = _can_go_on(started, asked, facts) and (one.has_files or not asked.scheduled)
     return Resume(name, started) if is_worth_it else Discard(name)
 
@@ -127,11 +128,11 @@ def _can_go_on(started: Started, asked: Asked, facts: Facts) -> bool:
         return False
     if not _is_own(started.cluster, facts.held) or until < facts.lineage.began:
         return False
-    return not 0 < after < min(since, facts.held.full)  # else a full backup has let the cluster forget its deletions
+    return not 0 < after < min(since, facts.held.full)  # else its deletions were released by a full backup
 
 
 def new_backup(asked: Asked, facts: Facts) -> Begin:
-    """The backup of the moment that is held."""
+    """Plan a new backup at the protected timestamp."""
     held, began = facts.held, facts.lineage.began
     backups = [backup for backup in facts.usable if _is_own(backup.cluster, held)]
     last, until = _reached([one for one in backups if one.until >= began], held), held.timestamp
@@ -140,7 +141,7 @@ def new_backup(asked: Asked, facts: Facts) -> Begin:
     if needed and needed[0].until < began:  # a take-over was interrupted before its full backup
         needed = []
     has_ended = bool(needed) and (asked.full or _has_ended(needed, asked, facts))
-    # A series goes on beside the full backup.
+    # A series continues concurrently with the full backup.
     is_beside = has_ended and (asked.in_series or held.keep_seconds > 0)
     is_full_due = is_beside and asked.in_series
     base = base_in(needed) if needed and (is_full_due or not has_ended) else None
@@ -162,56 +163,59 @@ def new_backup(asked: Asked, facts: Facts) -> Begin:
 
 
 def _has_ended(needed: Sequence[Backup], asked: Asked, facts: Facts) -> bool:
-    """Whether a chain is too old, too heavy, damaged or of an earlier key, so that a full backup is due."""
+    """Whether a full backup is due because the chain is too old, too large, corrupt, or uses an earlier key."""
     age_us = Timeline(facts.held.timeline).age_us(needed[0].until, facts.held.timestamp)
     is_spoilt = any(backup.folder in facts.damaged or backup.key != facts.key for backup in needed)
     return age_us > asked.full_seconds * 1_000_000 or is_outweighed(needed) or is_spoilt
 
 
 def _is_own(cluster: str, held: Held) -> bool:
-    """Whether a backup that names a cluster may be of this one. A recovered cluster remembers its predecessor's."""
+    """Whether a backup with this cluster id may belong to this cluster.
+
+    A recovered cluster inherits its predecessor's records of backups, so those records alone do not prove it.
+    """
     return not cluster or cluster == held.cluster
 
 
 def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
-    """`Held.last`, or the later moment up to which the cluster's backups have carried every change since."""
+    """Return `Held.last`, or the later timestamp up to which this cluster's backups have every change since."""
     reached = held.last
     for backup in backups:
         if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
             reached = backup.until
-    return reached if reached == held.newest else held.last  # a copy of its disks may have made any other
+    return reached if reached == held.newest else held.last  # any other may be from a copy of the cluster's disks
 
 
 def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
-    """The chain of the `last` backup, or else the newest full backup alone; empty if neither can be continued."""
+    """Return the chain of the `last` backup, or else the newest full backup alone, or else an empty list."""
     known = {backup.until: backup for backup in backups if backup.until <= since}
     needed = chain(backups, known[last]) if last in known else []
-    # The cluster hears of a full backup only after the place has it.
+    # The cluster is notified of a full backup only after the destination has it.
     if needed and (needed[0].until == held.full or (needed[0].beside and needed[0].until > held.full > 0)):
         return needed
     return [known[held.full]] if held.full in known else []
 
 
 def has_all(survey: Survey, held: Held) -> bool:
-    """Whether a survey has each backup that the cluster remembers."""
+    """Whether a survey contains every backup that the cluster has a record of."""
     ends = {backup.until for backup in (*survey.usable, *survey.superseded)}
     return all(until in ends for until in (held.last, held.full, held.newest) if until)
 
 
-# ---- full backups beside the others ----------------------------------------------------------------
+# ---- concurrent full backups -----------------------------------------------------------------------
 
 
 class LeftFull(NamedTuple):
-    """An unfinished full backup beside the others, which no other process makes."""
+    """An unfinished concurrent full backup that no other process is working on."""
 
     name: str
     started: Started
     is_wanted: bool
-    """Whether the series finishes it. Otherwise it is discarded."""
+    """Whether the series should finish it. Otherwise it is discarded."""
 
 
 def left_fulls(unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup) -> list[LeftFull]:
-    """Those that a series deals with after its `newest` backup, in order."""
+    """Return the unfinished full backups that a series handles after its `newest` backup, oldest first."""
     return [full for full in _fulls_beside(unfinished, usable, newest) if full.name < newest.id]
 
 

@@ -1,4 +1,4 @@
-"""The small objects of a place, which are JSON: headers, claims, manifests, and the records of unfinished backups."""
+"""Encodes and reads a destination's small JSON objects: headers, claims, manifests and `started` records."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from shardforge.backup.place import Place
 from shardforge.errors import StorageError
 
 _UNREADABLE: Final = ("XX001", "42501")
-"""Errors that concern one object, such as a damaged or an archived one. Others may concern the whole place."""
+"""Errors that affect a single object, such as a corrupt or archived one. Others may affect the whole destination."""
 
 
 def encoded(document: msgspec.Struct) -> bytes:
-    """A document before it is encrypted."""
+    """Encode a document as JSON, without encryption."""
     return msgspec.json.format(msgspec.json.encode(document))
 
 
@@ -28,7 +28,7 @@ def decoded[S](data: bytes, kind: type[S], name: str) -> S:
 
 
 async def read[S](place: Place, codec: Codec, name: str, kind: type[S]) -> S | str | None:
-    """The document, or why it cannot be read; None if there is none."""
+    """Return the document, or the reason why it cannot be read, or None if it does not exist."""
     try:
         stored = await place.get(name)
         data = None if stored is None else codec.open_document(stored, name)

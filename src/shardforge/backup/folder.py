@@ -1,4 +1,7 @@
-"""The files of a place that is a folder. Other users and programs may have things there too. All calls block."""
+"""Implements the file operations for a backup destination that is a folder.
+
+The folder may also contain files of other users and programs. All functions block.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,12 @@ from shardforge.storage.files import sync_whole
 from shardforge.storage.private_files import create_file, create_folder
 
 _STAGED: Final = re.compile(r"(.*)#\d+")
-"""The name of a file that is being written."""
+"""Matches the temporary name of a file that is being written."""
 _NO_LINKS: Final = (errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 
 
 def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
-    """Write a file that only its owner can read. `publish` gives it its name, once its bytes are durable."""
+    """Write a file that only its owner can read. `publish` gives it its final name once the data is durable."""
     file = root / name
     folders = [root / folder for folder in Path(name).parents]
     for folder in reversed(folders[:-1]):
@@ -43,13 +46,13 @@ def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], ob
 
 
 def publish_new(staged: Path, file: Path) -> None:
-    """Give a file a name that is not taken. Raises FileExistsError, for all but one of several writers."""
+    """Publish a file under a name that does not exist yet. All but one of several writers get FileExistsError."""
     try:
         os.link(staged, file)
     except OSError as error:
         if error.errno not in _NO_LINKS:
             raise
-        # An exclusive create is as conditional as a link. Until the rename, readers reject the empty file as corrupt.
+        # An exclusive create is conditional, like a link. Until the rename, readers reject the empty file as corrupt.
         file.touch(0o600, exist_ok=False)
         staged.replace(file)
 
@@ -64,7 +67,7 @@ def part(file: Path, start: int, length: int) -> bytes:
 
 
 def _hand_over(root: Path, chown: Callable[[int, int], None]) -> None:
-    """Give what the superuser makes to the user of the place, whose schedule has to read and prune it."""
+    """When running as root, hand a new file to the destination's owner, whose schedule must read and prune it."""
     if os.geteuid() == 0:
         owner = (root / HEADER if (root / HEADER).exists() else root).stat()
         if owner.st_uid:
@@ -81,7 +84,10 @@ def _sync(path: Path) -> None:
 
 
 def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]:
-    """The files from the name `start` on, with their sizes. A foreign folder with files counts as one empty object."""
+    """Yield the names and sizes of the files from the name `start` on.
+
+    A folder that is not ours and contains files is reported as one empty object.
+    """
     try:
         with os.scandir(root / folder) as scanning:
             entries = list(scanning)
@@ -106,9 +112,9 @@ def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]
 
 
 def delete(root: Path, files: Sequence[str]) -> None:
-    """Remove files, and then their folders if these hold nothing but the staged files of killed writers."""
+    """Delete files, and then their folders if these contain only temporary files of killed writers."""
     links = {folder for name in files for folder in Path(name).parents[:-1] if (root / folder).is_symlink()}
-    for link in links:  # somebody keeps that backup elsewhere, so only the link goes, with its last manifest
+    for link in links:  # that backup is stored elsewhere, so delete only the link, along with its last manifest
         if all(name in files for name, _ in names(root, str(link)) if _is_manifest(name)):
             (root / link).unlink(missing_ok=True)
     files = [name for name in files if links.isdisjoint(Path(name).parents)]

@@ -1,7 +1,7 @@
-"""How much is still to come, for progress bars. PURE.
+"""Estimates the total amount of work, for progress bars. PURE.
 
-Sizes of stores do not tell it: they are compressed, and of what has changed nobody knows the size. But each side knows
-which part of it the work has passed.
+The size of a store is a poor estimate, because it is compressed and the size of the changes is unknown. But both backup
+and restore know which fraction of their input they have scanned, so the total is extrapolated from that.
 """
 
 from __future__ import annotations
@@ -10,31 +10,31 @@ from collections.abc import Callable
 from typing import Final
 
 Progress = Callable[[int, int], None]
-"""Told how many bytes of about how many are done."""
+"""A callback that receives the bytes done and the estimated total."""
 
 _SURE: Final = 0.02
-"""Until this share is done, there is too little to judge by."""
+"""The fraction of the work that must be done before the total is extrapolated."""
 
 
 def silent(_done: int, _total: int) -> None:
-    """Tell nobody."""
+    """Ignore a progress report."""
 
 
 class Gauge:
-    """Tells how far the work is."""
+    """Reports progress to a callback, with an estimated total."""
 
     def __init__(self, progress: Progress, size_bytes: int) -> None:
-        """`size_bytes`: a first guess."""
+        """`size_bytes` is the initial estimate of the total."""
         self._progress = progress
         self._guess = size_bytes
         self._done = 0
 
     def tell(self, size_bytes: int, passed: float) -> None:
-        """Note that more bytes are done, and with them this share of the work."""
+        """Report that `size_bytes` more are done, and that the fraction `passed` of the work is now complete."""
         self._done += size_bytes
         total = int(self._done / passed) if passed > _SURE else self._guess
         self._progress(self._done, max(self._done, total))
 
     def end(self) -> None:
-        """All is done."""
+        """Report that the work is complete."""
         self._progress(self._done, self._done)

@@ -1,8 +1,8 @@
-"""The header of a place, without whose salt no encrypted backup opens.
+"""Reads and maintains a destination's header, whose salt is needed to decrypt any backup there.
 
-Invariant: a full backup and what follows it need nothing older. The header is the oldest object, which a rule of expiry
-takes first. So each full backup has a copy, any copy opens the place, and the next backup puts the header back.
-The header never changes, not even with the key.
+Invariant: a full backup and its successors depend on no older object. The header is the oldest object, so a lifecycle
+rule expires it first. Each full backup therefore has a copy of it. Any copy can open the destination, and the next
+backup rewrites the header. The header never changes, even when the key does.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ log = logging.getLogger("shardforge.backup")
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The facts that hold for all backups at a place."""
+    """The properties that all backups at a destination share."""
 
     format: int
     place: str
-    """The name under which clusters know it."""
+    """The id by which clusters identify the destination."""
     encrypted: bool = False
     salt: _Hex = ""
     check: _Hex = ""
-    """A known text, which the original key has encrypted."""
+    """A known plaintext, encrypted with the original key."""
 
 
 async def read_header(place: Place, name: str = HEADER) -> Header | None:
-    """The header or a copy of it; None if that is missing, damaged or archived."""
+    """Read the header or a copy of it. Returns None if it is missing, corrupt or archived."""
     found = await documents.read(place, Codec(), name, Header)
     return found if isinstance(found, Header) else None
 
 
-# ---- opening a place -------------------------------------------------------------------------------
+# ---- opening a destination -------------------------------------------------------------------------
 
 
 async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[Header, Codec]:
-    """The header of a place, and the codec of its backups. Raises QueryError for a missing or wrong key."""
+    """Return a destination's header and the codec for its backups. Raises QueryError for a missing or wrong key."""
     tried = set()
     async with aclosing(_headers(place, file, create=create)) as headers:
         async for header in headers:
@@ -60,11 +60,11 @@ async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[H
                 return header, codec
             tried.add(header)
     hint = "To change the key, put the new one before the old one in the file."
-    raise QueryError("the key file is not the one of these backups", "28P01", hint=hint)
+    raise QueryError("the key file does not match these backups", "28P01", hint=hint)
 
 
 async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header]:
-    """The header, and then its copies. Raises unless one of them can be read or made."""
+    """Yield the header and then its copies. Raises if none can be read or created."""
     if (found := await read_header(place)) is not None:
         yield found
     names = await place.names()
@@ -75,11 +75,11 @@ async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> Async
         return
     if create and not names:
         await place.put_new(HEADER, documents.encoded(_new_header(file)))
-    data = await place.get(HEADER)  # another process may have been first
+    data = await place.get(HEADER)  # another process may have created it first
     if data is None and create and names:
-        raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
+        raise QueryError("the destination contains other files", "55000", hint="Choose an empty folder.")
     if data is None:
-        raise NoPlaceError("there is no backup at that place")
+        raise NoPlaceError("there is no backup at that destination")
     yield documents.decoded(data, Header, HEADER)
 
 
@@ -96,9 +96,12 @@ def _new_header(file: KeyFile | None) -> Header:
 
 
 async def _codec(place: Place, header: Header, file: KeyFile | None) -> Codec | None:
-    """None unless one of the keys has been used there. A wrong file must not count as a change of the key."""
+    """Return the codec, or None if no key in the file has been used at this destination.
+
+    A wrong key file must not be mistaken for a key rotation.
+    """
     if header.format > FORMAT:
-        message = f"the backups there have format {header.format}, and this release knows {FORMAT}"
+        message = f"the backups have format {header.format}, but this release supports only format {FORMAT}"
         raise QueryError(message, "0A000", hint="Use the release that made them, or a later one.")
     if not header.encrypted:
         if file is not None:
@@ -126,27 +129,28 @@ def _is_original(header: Header, secret: bytes) -> bool:
     return True
 
 
-# ---- keeping it --------------------------------------------------------------------------------------
+# ---- maintaining the header --------------------------------------------------------------------------
 
 
 async def check_header(place: Place, header: Header) -> None:
-    """Put a lost or damaged header back.
+    """Rewrite a lost or corrupt header.
 
-    Raises StorageError 55006 if another place's has replaced it, as a store without conditional writes allows.
+    Raises StorageError 55006 if a header with another id has replaced it, which a store without conditional writes
+    allows.
     """
     found = await read_header(place)
     if found == header:
         return
     if found is not None and found.place != header.place:
-        raise StorageError("another first backup has taken the place", "55006", hint="Make this one again.")
+        raise StorageError("another backup initialized the destination first", "55006", hint="Make the backup again.")
     for name in _newest_first(await place.names(), "header"):
-        if await read_header(place, name) == header:  # without a copy, this may be a folder whose mount is gone
+        if await read_header(place, name) == header:  # without a copy, this may be an unmounted folder
             await _put_if_allowed(place, HEADER, header)
             return
 
 
 async def copy_header(place: Place, header: Header, full: str, sizes: Mapping[str, int]) -> bool:
-    """Give a full backup its copy, unless that is among the `sizes` of its objects. Returns whether it has tried."""
+    """Store a full backup's copy of the header, unless `sizes` lists it. Returns whether a write was attempted."""
     name, data = f"{full}/header", documents.encoded(header)
     if sizes.get(name) == len(data):
         return False
@@ -155,7 +159,7 @@ async def copy_header(place: Place, header: Header, full: str, sizes: Mapping[st
 
 
 async def _put_if_allowed(place: Place, name: str, header: Header) -> None:
-    """A place that lets nothing old be changed must still take new backups."""
+    """Write the header, but only warn if that is denied. A write-once destination must still accept backups."""
     try:
         await place.put(name, documents.encoded(header))
     except StorageError as error:

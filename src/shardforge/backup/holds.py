@@ -1,6 +1,7 @@
-"""The old versions and deleted keys that a cluster keeps for the backups at a place.
+"""Manages the protected timestamps (*holds*) that retain old versions and deleted keys for backups.
 
-An attempt holds what it reads. A finished backup leaves the protections that the next one needs.
+A backup attempt protects the versions that it reads. A finished backup leaves the protected timestamps that the next
+backup needs.
 """
 
 from __future__ import annotations
@@ -26,19 +27,23 @@ from shardforge.txn.feeds.history import Wanted
 
 
 async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
-    """Protect the present, and every change since `Held.last` if the cluster has them; whether it has."""
+    """Protect the current timestamp, and every change since `Held.last` if the cluster still has them.
+
+    The second result is whether it has those changes.
+    """
     while True:
         held = await patient(lambda: cluster.hold(hold))
         if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
             return held, True
-        if not held.keep_seconds:  # else another backup has just ended, and the changes are kept from its moment on
+        # Else retry: another backup just finished, and changes are retained from its timestamp.
+        if not held.keep_seconds:
             return held, False
 
 
 async def _held_from(
     cluster: Cluster, hold: str, since: Timestamp, seconds: float = PROTECTION_SECONDS, *, must_exist: bool = False
 ) -> bool:
-    """Whether all versions from a timestamp on are there; then they are kept."""
+    """Protect all versions from a timestamp on. Returns False if they are no longer available."""
     try:
         await patient(lambda: cluster.keep(hold, since, seconds, versions=True, must_exist=must_exist))
     except DatabaseError as error:
@@ -49,26 +54,27 @@ async def _held_from(
 
 
 async def still_held(cluster: Cluster, started: Started) -> bool:
-    """Whether a backup still has its own protection, which is then renewed.
+    """Renew a backup's own protected timestamp. Returns False if it no longer exists.
 
-    A cluster that was put back to a snapshot may have the old versions, but lacks commits that the stored files have.
+    It is not enough that the old versions exist. A cluster that was reverted to a disk snapshot may have them, but lack
+    commits that the stored files contain.
     """
     return await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started), must_exist=True)
 
 
 def _held_seconds(started: Started) -> float:
-    """A full backup beside the others is only taken up again after the next of them."""
+    """Return the lifetime of a backup's hold. A concurrent full backup is resumed only after the next backup."""
     return max(PROTECTION_SECONDS, started.keep_seconds if started.beside else 0.0)
 
 
 @contextmanager
 def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
-    """Keep the old versions of a backup meanwhile: on a slow line one file outlasts their protection."""
+    """Renew a backup's hold periodically during the block. On a slow link, one upload can outlast the hold."""
 
     async def renew() -> None:
         while True:
             await unpatched.sleep(PROTECTION_SECONDS / 10)
-            with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
+            with suppress(DatabaseError):  # the next read fails for the same reason, or finds the versions gone
                 await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started))
 
     renewing = spawn(renew())
@@ -79,19 +85,23 @@ def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
 
 
 async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
-    """Let the cluster keep what the next backup needs: every change for `own` seconds, or for those `left` to another.
+    """Make the cluster retain what the next backup needs.
 
-    Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
+    It retains every change for `own` seconds. If that is 0, it uses the `left` seconds that remained of another
+    process's request.
+
+    Raises StorageError 55006 if the backup cannot be restored. The protected timestamps are then unchanged.
     """
     name, until = archive.header.place, backup.until
     backups = (await archive.survey(backup.base or backup.id)).usable
     if not any(one.stands_for(backup.id) for one in reversed(backups)):
-        message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
+        message = f"the base backup {backup.base} was removed or corrupted meanwhile"
         raise StorageError(message, "55006", hint="Make the backup again.")
     if backup.full:
         await tell_of_full(cluster, archive, backup)
-    # `backup run` has had to wait for another's backup, so it gets all the time that was left when that began.
-    # That backup releases nothing: a copy of a place has the same name, and `run` may be writing to the original.
+    # `backup run` had to wait for another process's backup, so it gets all the time that remained when that backup
+    # began. That backup releases no versions: a copy of a destination has the same id, and `run` may be writing to the
+    # original.
     changes = joined((one.since, one.until) for one in backups)
     since = next(first for first, last in changes if first <= until <= last) if own else until
     seconds = own or left
@@ -104,9 +114,10 @@ async def tell_of_full(cluster: Cluster, archive: Archive, full: Backup) -> None
 
 
 async def adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, keep_seconds: float) -> bool:
-    """Tell the cluster of a full backup whose attempt ended just after its manifest, and return whether there is one.
+    """Register a full backup whose attempt was interrupted just after it wrote the manifest.
 
-    Otherwise it would be made again, and the moments in between would be lost.
+    Returns whether there is such a backup. Without this step it would be made again, and the recovery points in between
+    would be lost.
     """
     last = survey.usable[-1] if survey.usable else None
     if last is None or not last.full or last.until != held.newest or (last.until == held.full and held.last):
@@ -114,27 +125,28 @@ async def adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, 
     try:
         await keep_for_next(cluster, archive, last, keep_seconds, 0.0)
     except DatabaseError as error:
-        if error.sqlstate != "55000":  # the changes since then are not kept any more
+        if error.sqlstate != "55000":  # the changes since then are no longer retained
             raise
     return True
 
 
 async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held: Held) -> None:
-    """The same for a full backup beside the others. Otherwise the cluster would keep deleted keys for another week."""
+    """Like `adopt`, for a concurrent full backup. Otherwise deleted keys would be retained for another week."""
     last = next((backup for backup in reversed(survey.usable) if backup.full), None)
     if last is None or not (last.beside and last.cluster == held.cluster and last.until > held.full > 0):
         return
-    # A copy of the cluster's disks may have made it.
+    # It may have been made by a copy of the cluster's disks.
     own = [backup for backup in survey.usable if backup.until == held.newest]
     if any(chain(survey.usable, backup)[0].id == last.id for backup in own):
         await tell_of_full(cluster, archive, last)
 
 
 async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held: Held) -> tuple[Timestamp, ...]:
-    """`Backup.overlaps` of a backup, by the last listing. `held` is from the beginning of its attempt.
+    """Compute `Backup.overlaps` for a backup from the cached listing. `held` is from the start of its attempt.
 
-    A copy of the cluster's disks has the same id. But it neither protects an unfinished backup of the other copy, nor
-    has it noted a finished one as its newest. The cluster is only asked if the listing has such a backup.
+    A copy of the cluster's disks has the same cluster id. But one copy does not protect the other's unfinished backups,
+    and does not record the other's finished backups as its newest. The cluster is queried only if the listing contains
+    such a backup.
     """
     after, since, until = wanted
     survey, own = await archive.remembered(), {held.last, held.newest}
@@ -147,7 +159,7 @@ async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held:
             own.add(started.wanted.until)
         elif name > known:
             has_others = True
-    if has_others:  # one may have ended since the listing, so this is asked last
+    if has_others:  # checked last, because a backup may have finished since the listing
         look = f"{archive.header.place}+{archive.token()}"
         own.add((await patient(lambda: cluster.hold(look))).newest)
         await patient(lambda: cluster.release(look))

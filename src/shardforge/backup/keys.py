@@ -1,7 +1,8 @@
-"""The keys in a key file. The first one writes, and all of them read.
+"""Parses key files. The first key in a file encrypts, and any of them can decrypt.
 
-A place's *original* key is the one that it was begun with. It may be any bytes, also several lines, so only the
-place's header shows which part of the file it is. Each further key is one line of 32 bytes in hex or base64.
+A destination's *original* key is the one that it was created with. It may be arbitrary bytes, even several lines, so
+the destination's header is needed to identify it within the file. Each additional key is one line of 32 bytes in hex or
+base64.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ from shardforge.errors import QueryError
 
 KEY_BYTES_MIN: Final = 32
 ORIGINAL: Final = ""
-"""The id of the original key. Earlier releases know no other key, and name none."""
+"""The id of the original key. Earlier releases support no other key, and record no key id."""
 _KEY_LINE: Final = re.compile(rb"([0-9a-fA-F]{64}|[0-9a-zA-Z+/]{43}=)\r?\n?\Z")
 _LINES_AROUND_MAX: Final = 50
-"""An original key that is no such line is looked for behind this many other lines, and before as many."""
+"""The maximum number of other lines that may precede, and that may follow, a free-form original key."""
 _MAKE_ONE: Final = "Make one with: shardforge backup key FILE"
 
 
@@ -38,17 +39,17 @@ class Key(NamedTuple):
 
 
 class KeyFile(NamedTuple):
-    """What a key file held when it was read."""
+    """The contents of a key file at the time it was read."""
 
     contents: bytes
     path: Path | None = None
-    """None if it cannot be read again, like a pipe."""
+    """None if the file cannot be read again, as with a pipe."""
 
     def __repr__(self) -> str:
         return f"the key file {self.path}"
 
     async def has_changed(self) -> bool:
-        """Whether the file holds something else now, or cannot be read any more."""
+        """Whether the file's contents have changed, or it can no longer be read."""
         try:
             return self.path is not None and await read_key_file(self.path) != self
         except QueryError:
@@ -56,13 +57,13 @@ class KeyFile(NamedTuple):
 
 
 class MissingKey(str):
-    """The reason why a document cannot be read, where that is no damage."""
+    """The reason why a document cannot be read, when the cause is a missing key and not corruption."""
 
     __slots__ = ()
 
 
 async def read_key_file(path: Path) -> KeyFile:
-    """Raises QueryError 58P01. A file system may hang, so a thread reads."""
+    """Read a key file on a thread, because a file system may hang. Raises QueryError 58P01."""
     try:
         return await on_place_thread(lambda: KeyFile(path.read_bytes(), path if path.is_file() else None))
     except OSError as error:
@@ -70,19 +71,19 @@ async def read_key_file(path: Path) -> KeyFile:
 
 
 def name_of(key: str) -> str:
-    """What messages call the key with an id."""
+    """Return the name of a key for use in messages."""
     return "the original key" if key == ORIGINAL else f"key {key}"
 
 
 def first_secret(contents: bytes) -> bytes:
-    """The original key of a new place."""
+    """Return the original key for a new destination."""
     first = next((line for line in contents.splitlines(keepends=True) if not _is_comment(line)), b"")
     _check_length(contents)
     return first if _KEY_LINE.fullmatch(first.removeprefix(BOM_UTF8)) else contents
 
 
 def keys_in(contents: bytes, is_original: Callable[[bytes], bool]) -> list[Key]:
-    """The keys of a file in their order. Raises QueryError 22023 if something else stands where the first should."""
+    """Return the keys of a file in order. Raises QueryError 22023 if the file does not start with a key."""
     numbers, lines = _lines(contents)
     keys = {at: _further_key(line, numbers[at]) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line)}
     for start, end in _spans(lines):
@@ -93,13 +94,16 @@ def keys_in(contents: bytes, is_original: Callable[[bytes], bool]) -> list[Key]:
             break
     if not keys:
         _check_length(contents)
-    elif not all(map(_is_comment, lines[: min(keys)])):  # else an old key would go on writing unnoticed
+    elif not all(map(_is_comment, lines[: min(keys)])):  # else an old key would silently keep encrypting
         raise QueryError("the key file does not begin with a key for these backups", "22023", hint=_MAKE_ONE)
     return [keys[at] for at in sorted(keys)]
 
 
 def _lines(contents: bytes) -> tuple[list[int], list[bytes]]:
-    """The numbers of the lines, and the lines. A key that was appended to a file without a last line end is one too."""
+    """Return the line numbers and the lines.
+
+    A key that was appended to a file without a final newline counts as a separate line.
+    """
     numbers: list[int] = []
     lines: list[bytes] = []
     for number, line in enumerate(contents.splitlines(keepends=True), 1):
@@ -116,7 +120,7 @@ def _further_key(line: bytes, number: int) -> Key:
 
 
 def _spans(lines: Sequence[bytes]) -> Iterator[tuple[int, int]]:
-    """The runs of lines that may be the original key."""
+    """Yield the line ranges that may be the original key."""
     yield from ((at, at + 1) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line))
     for before, behind in product(range(_others(lines) + 1), range(_others(lines[::-1]) + 1)):
         if before + behind < len(lines):
@@ -124,12 +128,12 @@ def _spans(lines: Sequence[bytes]) -> Iterator[tuple[int, int]]:
 
 
 def _others(lines: Sequence[bytes]) -> int:
-    """How many of the first lines may be further keys and comments."""
+    """Count the leading lines that may be additional keys or comments."""
     return len(list(takewhile(lambda line: _is_comment(line) or _KEY_LINE.fullmatch(line), lines[:_LINES_AROUND_MAX])))
 
 
 def _spellings(secret: bytes) -> list[bytes]:
-    """A copy of a key may have lost or gained its last line end, or lost its byte order mark."""
+    """Return the variants of a key. A copy may have lost or gained a final newline, or lost a byte order mark."""
     bare = secret.rstrip(b"\r\n")
     ended = dict.fromkeys((secret, secret.removesuffix(b"\n"), bare + b"\n", bare, bare + b"\r\n"))
     return [mark + one for mark in (b"", BOM_UTF8) for one in ended]

@@ -1,12 +1,14 @@
-"""Decides which backups are merged next, and which backup a new one continues.
+"""Decides which backups to merge next, and which backup becomes the base of a new one.
 
     level 2   |                                           |
     level 1                                               |          |          |
     level 0                                                                     | | | |     -> time
 
-A *run* is a part of a chain without a gap: each backup has every change since the one before. `FAN_IN` backups of one
-level in a run become one of the next level. So a run grows with the logarithm of its age, and so does the number of
-times that a byte is written. A run that nothing continues any more is merged once more, whatever its length.
+A *run* is a gapless part of a chain: each backup has every change since the previous one. `FAN_IN` backups of one level
+in a run are merged into one backup of the next level. So the length of a run, and the number of times that a byte is
+rewritten, grow with the logarithm of the run's age. A run that no backup extends any more is *closed*, and is merged
+one last time regardless of its length.
+
 PURE.
 """
 
@@ -21,37 +23,37 @@ from shardforge.backup.archive import Backup
 
 FAN_IN: Final = limits.declare(__name__, "FAN_IN", 16, small=2)
 LAST_LEVEL: Final = 3
-"""The level that the end of a closed run gets. A week of backups at ten seconds reaches no higher one."""
+"""The level of the final merge of a closed run. A week of backups at ten-second intervals reaches no higher level."""
 CHAIN_MAX: Final = max(6, FAN_IN * 3 // 2)
-"""A chain ends with at most this many backups that were not merged. It has at most four times as many in all."""
+"""The maximum number of unmerged backups at the end of a chain. The whole chain has at most four times as many."""
 CHANGES_SHARE: Final = 4
 CHANGES_BYTES_MIN: Final = limits.declare(__name__, "CHANGES_BYTES_MIN", 1 << 30, small=2000)
-"""A chain ends when its changes exceed both this size and that many times its full backup."""
+"""A full backup is due when a chain's changes exceed both this size and `CHANGES_SHARE` times its full backup."""
 
 
 class Merge(NamedTuple):
-    """Backups of which each continues the one before, and the level of the backup that they become."""
+    """Consecutive backups of a chain, and the level of the backup that they are merged into."""
 
     parts: Sequence[Backup]
     level: int
 
 
 def next_merge(backups: Sequence[Backup], without: Collection[str] = (), cuts: Collection[int] = ()) -> Merge | None:
-    """The merge of the lowest level that is due among the usable backups. `without`: folders that stay as they are.
+    """Return the lowest-level merge that is due among the usable backups. `without` lists folders to exclude.
 
-    `cuts` are the timestamps from which unfinished full backups have every version. A merged backup that reached
-    across one could not continue that full backup.
+    `cuts` are the timestamps from which unfinished full backups have every version. A merged backup that crossed such a
+    timestamp could not use that full backup as its base.
     """
-    # Backups of release 0.4.0 name no cluster, so the moments of two clusters could not be told apart.
+    # Backups of release 0.4.0 have no cluster id, so a merge could mix the recovery points of two clusters.
     runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in without], cuts)
     due = [merge for run in runs for merge in _due(run, is_closed=run[-1] is not backups[-1])]
     return min(due, key=lambda merge: merge.level, default=None)
 
 
 def _runs(backups: Sequence[Backup], cuts: Collection[int]) -> list[list[Backup]]:
-    """Where two backups continue the same one, the later one goes on with the run.
+    """Group backups into runs. If two backups have the same base, the later one extends the run.
 
-    A run ends with a backup that another run continues, as release 0.4.0 finds a base only by its id.
+    A run ends at a backup that is the base of another run, because release 0.4.0 finds a base only by its id.
     """
     ends = {backup.base for backup in backups if backup.since > backup.after}
     ends |= {backup.id for backup in backups if any(backup.after < cut <= backup.until for cut in cuts)}
@@ -85,10 +87,10 @@ def is_outweighed(chain: Sequence[Backup]) -> bool:
 
 
 def base_in(chain: Sequence[Backup]) -> Backup:
-    """The backup of a chain that the next one continues.
+    """Choose the backup in a chain that becomes the base of the next backup.
 
-    That is the last one while merges keep the chain short. Otherwise the next backup carries again what has changed in
-    the last ones, back to one that spans much more time than they do. So a row is read again only a few times.
+    That is the last one, as long as merges keep the chain short. Otherwise the next backup repeats the changes of the
+    most recent backups, back to one that spans much more time than they do. So each row is read again only a few times.
     """
     if len(chain) < CHAIN_MAX or (len(chain) < 4 * CHAIN_MAX and any(backup.level for backup in chain[-CHAIN_MAX:])):
         return chain[-1]

@@ -1,6 +1,6 @@
-"""What a manifest says about the history that its backup belongs to. Restores and standbys go by it. PURE.
+"""Determines from manifests which history a backup belongs to. Restores and standbys rely on this. PURE.
 
-A cluster id does not name a history: a cluster keeps its id when a snapshot of its disks is put back.
+A cluster id does not identify a history, because a cluster keeps its id when its disks are reverted to a snapshot.
 """
 
 from __future__ import annotations
@@ -21,34 +21,34 @@ _END: Final = struct.Struct(">Q")
 
 
 class Lineage(msgspec.Struct, frozen=True):
-    """The history under which a cluster writes to a place. Each take-over begins a new one."""
+    """The history under which a cluster writes to a destination. Each take-over starts a new one."""
 
     began: Timestamp = Timestamp(0)
-    """Earlier backups may have commits that this history lacks, so no backup continues them."""
+    """The start of the history. Earlier backups may have commits that it lacks, so they are never used as a base."""
     ancestors: tuple[str, ...] = ()
-    """The ids of the clusters whose data this one has inherited, by `recover` or as a promoted standby."""
+    """The ids of the clusters whose data this one has inherited, through `recover` or as a promoted standby."""
 
     def inherited(self, owner: str, now: Timestamp) -> Lineage:
-        """The lineage of a cluster that goes on with the data of this history, whose cluster was `owner`."""
+        """Return the lineage of a cluster that inherits the data of this history, whose cluster was `owner`."""
         return Lineage(now, tuple(sorted({*self.ancestors, owner} - {""})))
 
 
 def ends_of(parts: Sequence[Backup]) -> bytes:
-    """`Backup.ends` of the backup that some parts are merged into. They are packed, because there may be thousands."""
+    """Compute `Backup.ends` for a merge of `parts`. The timestamps are packed, because there may be thousands."""
     if any(part.level and not part.ends for part in parts):
         return b""
     return b"".join(part.ends or _END.pack(part.until) for part in parts)
 
 
 def overlaps_of(parts: Sequence[Backup]) -> tuple[Timestamp, ...] | None:
-    """`Backup.overlaps` of the backup that some parts are merged into."""
+    """Compute `Backup.overlaps` for a merge of `parts`."""
     if any(part.overlaps is None for part in parts):
         return None
     return tuple(sorted({end for part in parts for end in part.overlaps or ()}))
 
 
 def with_lineage(backup: Backup, listed: Sequence[Backup]) -> Backup:
-    """Give a lineage to a take-over of release 0.5.0. It shows by the backups of the history that it has replaced."""
+    """Infer the lineage of a take-over by release 0.5.0, from the backups of the history that it replaced."""
     if backup.overlaps is not None or not backup.full or backup.beside or backup.lineage.began:
         return backup
     spanned = (one for one in listed if backup.since <= one.until < backup.until)
@@ -56,20 +56,20 @@ def with_lineage(backup: Backup, listed: Sequence[Backup]) -> Backup:
 
 
 def _replaces(full: Backup, earlier: Backup) -> bool:
-    """Whether a full backup is of another history than one that it spans."""
+    """Whether a full backup belongs to a different history than an earlier backup that it spans."""
     if full.cluster and earlier.cluster not in ("", full.cluster):
         return True
-    # The cluster's own backup is overlapped too, if it was still under way at the moment of the full one.
+    # It also overlaps a backup of its own cluster, if that was still running at the full backup's timestamp.
     return earlier.until > full.since and earlier.time_us + earlier.seconds * 1e6 < full.time_us
 
 
 def remembers(backup: Backup, until: Timestamp) -> bool:
-    """Whether a backup's own manifest proves that the backup which has ended at a timestamp is of its history."""
+    """Whether a backup's manifest proves that the backup which ended at `until` belongs to the same history."""
     return until in (backup.after, backup.since, *(backup.overlaps or ())) or includes(backup, until)
 
 
 def includes(backup: Backup, until: Timestamp) -> bool:
-    """Whether a backup is the one that has ended at a timestamp, or was merged from it."""
+    """Whether a backup is the one that ended at `until`, or a merge that includes it."""
     if not backup.level or not backup.since < until < backup.until:
         return until == backup.until
-    return not backup.ends or (until,) in _END.iter_unpack(backup.ends)  # release 0.5.0 does not name the parts
+    return not backup.ends or (until,) in _END.iter_unpack(backup.ends)  # release 0.5.0 does not record the parts

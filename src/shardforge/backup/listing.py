@@ -1,6 +1,6 @@
-"""What a process remembers of the folders at a place, so that it need not list them all for each backup.
+"""Caches the listing of a destination's folders, so that a process need not list them all for each backup.
 
-Several listings of one process may be under way at once. For each folder, the one that has begun last counts.
+A process may have several listings in progress at once. For each folder, the listing that started last wins.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ _END: Final = "\U0010ffff"
 
 
 class Stray(NamedTuple):
-    """The files of a merge that has no manifest. It is under way, or was interrupted."""
+    """The files of a merge that has no manifest, because it is in progress or was interrupted."""
 
     level: int
     names: list[str]
 
 
 class Names(NamedTuple):
-    """Our objects in the folder of one backup's id."""
+    """Our objects in the folder of one backup id."""
 
     sizes: dict[str, int]
     manifests: list[str]
     strays: list[Stray]
     is_unfinished: bool
-    """Whether it has no manifest."""
+    """Whether the folder has no manifest."""
 
 
 def by_folder(listed: Mapping[str, int]) -> dict[str, Names]:
-    """Sort our objects of a listing into their folders. It may be long, so a thread does this.
+    """Group our objects in a listing by folder. A listing may be long, so run this on a thread.
 
-    Whatever is found for deletion is found here, so no foreign object is ever deleted.
+    Every candidate for deletion comes from this function, so an object that is not ours is never deleted.
     """
     folders: dict[str, dict[str, int]] = {}
     for name, size in listed.items():
@@ -56,7 +56,7 @@ def _names(sizes: dict[str, int]) -> Names:
 
 
 class Scope(NamedTuple):
-    """The folders that a listing covers, with both ends."""
+    """The inclusive range of folders that a listing covers."""
 
     first: str = ""
     last: str = _END
@@ -67,17 +67,17 @@ class Scope(NamedTuple):
 
 
 class Listing[T]:
-    """The latest knowledge of each folder."""
+    """The most recently listed state of each folder."""
 
     def __init__(self) -> None:
         self.folders: dict[str, T] = {}
-        """This is replaced and never changed, so a thread may read it."""
+        """Replaced but never mutated, so a thread may read it."""
         self._begun = 0
         self._overtaken: dict[int, list[Scope]] = {}
-        """For each listing under way, what later ones have covered meanwhile."""
+        """For each listing in progress, the scopes of later listings that have already finished."""
 
     async def renew(self, scope: Scope, look: Callable[[], Awaitable[Mapping[str, T]]]) -> None:
-        """Replace the folders of a scope by those that `look` finds."""
+        """Replace the cached folders in a scope with those that `look` returns."""
         self._begun = number = self._begun + 1
         overtaken = self._overtaken[number] = []
         try:
@@ -90,7 +90,7 @@ class Listing[T]:
 
         kept = {folder: one for folder, one in self.folders.items() if not counts(folder)}
         folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
-        if folders != self.folders:  # else what was computed from them stays valid
+        if folders != self.folders:  # otherwise results computed from them stay valid
             self.folders = folders
         for other, scopes in self._overtaken.items():
             if other < number:

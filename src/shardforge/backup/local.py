@@ -1,12 +1,14 @@
-"""A cluster as backups see it, from any node.
+"""Implements the `Cluster` interface for backups and restores on a node.
 
-Reading is the history of the store. A restore writes rows under new numbers, which nobody can name, and the catalog's
-rows in one transaction at the end: so nothing is seen before all is there. The plan and how far it is are rows of the
-meta shard, with a time after which the data is removed unless more came. So each call may go to another node. Whoever
-changes the rows locks the state first.
+A backup reads the store's version history. A restore writes rows under new table numbers, which no query can refer to
+yet, and writes the catalog rows in one transaction at the end. So nothing is visible until everything is there.
 
-    s restore <name> plan     what is made
-    s restore <name> state    how far it is
+The plan and the progress of a restore are rows in the meta shard, so each call may go to a different node. The state
+includes a deadline, after which the restored data is removed unless more has arrived. Every change to these rows locks
+the state row first.
+
+    s restore <name> plan     the objects to create
+    s restore <name> state    the progress
 """
 
 from __future__ import annotations
@@ -67,12 +69,12 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 RESTORE_SECONDS: Final = limits.declare(__name__, "RESTORE_SECONDS", 3600.0, small=10.0)
-"""How long what was restored stays without more coming."""
+"""How long the data of an unfinished restore is kept when no more arrives."""
 NOTED_SECONDS: Final = 3.0
-"""How often it is written down how far a restore is."""
+"""The interval at which a restore's progress is persisted."""
 TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 30.0, small=1.0)
 FINISHED_NOTICE: Final = (
-    "the same restore was finished before: nothing is done now. Drop what it made to restore again."
+    "this restore has already finished, so nothing was done. To restore again, drop the restored objects first."
 )
 
 log = logging.getLogger("shardforge.backup")
@@ -83,24 +85,24 @@ _plan_decoder = msgspec.msgpack.Decoder(Plan)
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
-    """How far a restore is."""
+    """The progress of a restore."""
 
     expires_us: int
     position: bytes = b""
     finished: bool = False
     made: tuple[tuple[int, int], ...] = ()
-    """Databases, and the storages of tables in them, that it has made; storage 0: the database itself."""
+    """The (database, table storage) pairs that the restore has created. Storage 0 denotes the database itself."""
     attempt: int = 0
-    """Tells the plan from those of earlier restores of that name, which other nodes may remember."""
+    """Distinguishes the plan from those of earlier restores with the same name, which other nodes may have cached."""
     renewed: Timestamp = Timestamp(0)
-    """The timestamp from which `expires_us` counts."""
+    """The timestamp from which `expires_us` was computed."""
 
 
 _state_decoder = msgspec.msgpack.Decoder(_State)
 
 
 class _Planned(NamedTuple):
-    """A restore's plan, as a node remembers it between two calls."""
+    """A restore's plan, as a node caches it between calls."""
 
     attempt: int
     plan: Plan
@@ -112,7 +114,7 @@ def _planned(attempt: int, plan: Plan) -> _Planned:
 
 
 class LocalCluster:
-    """`cluster.Cluster` on an instance that serves."""
+    """Implements `cluster.Cluster` on a serving instance."""
 
     def __init__(self, instance: Instance) -> None:
         """Raises ConsensusError on a node that serves only stale reads."""
@@ -132,18 +134,18 @@ class LocalCluster:
 
     @property
     def instance(self) -> Instance:
-        """The instance whose cluster this is."""
+        """The instance through which the cluster is accessed."""
         return self._instance
 
     def serve(self) -> None:
-        """Answer other processes that back up or restore. One object of each instance does that."""
+        """Serve backup and restore requests from other processes. Only one object per instance does this."""
         self._pages.serve()
         serve_restores(self._instance)
 
     # ---- backups ---------------------------------------------------------------------------------
 
     async def hold(self, name: str) -> Held:
-        """Protect old versions from now on, under the name of a backup's place and an optional suffix behind a `+`."""
+        """Protect old versions from now on. `name` is the destination's id, optionally with a suffix after a `+`."""
         if self._instance.check_rows is not None:
             await self._instance.check_rows(self._instance, None)
         timestamp = await self._protected.begin(name, PROTECTION_SECONDS)
@@ -163,7 +165,7 @@ class LocalCluster:
         )
 
     def _seconds_left(self, row: ProtectedTimestamp) -> float:
-        """At least one, because a row protects until it is removed."""
+        """Return a protected timestamp's remaining lifetime. It is at least 1, as the row applies until removed."""
         oracle = self._coordinator.oracle
         since = row.renewed or oracle.present
         return max(1.0, (row.expires_us - oracle.timeline.time_of(since) - oracle.age_us(since)) / 1e6)
@@ -178,12 +180,12 @@ class LocalCluster:
         since: Timestamp = NO_TIMESTAMP,
         must_exist: bool = False,
     ) -> None:
-        """Renew the protection from `timestamp` on. Without `versions`, only what is deleted is kept."""
+        """Renew the protection from `timestamp` on. If `versions` is false, only deletions are retained."""
         merged = partial(renewed, name, since)
         await self._protected.keep(name, timestamp, seconds, versions=versions, merged=merged, must_exist=must_exist)
 
     async def release(self, name: str) -> None:
-        """End the protection of that name."""
+        """Release the protected timestamp with this name."""
         await self._protected.release(name)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
@@ -199,16 +201,17 @@ class LocalCluster:
     # ---- restores --------------------------------------------------------------------------------
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection, cluster_rows: bytes = b"") -> Landing:
-        """Begin the restore of that name, or go on with it.
+        """Begin or resume the restore with this name.
 
-        `catalog` has the backup's definitions in MessagePack. Over gRPC, those of `CLUSTER_KEYS` arrive apart.
+        `catalog` holds the backup's definitions in MessagePack. Over gRPC, the rows of `CLUSTER_KEYS` arrive
+        separately, in `cluster_rows`.
         """
 
         async def begin(transaction: Transaction) -> Landing:
             state = await _locked_state(transaction, name)
             await self._catalog.catch_up()
             if state is not None and state.finished and self._stand(state.made):
-                return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
+                return Landing((), b"", (FINISHED_NOTICE,))  # the client may have missed that it finished
             if state is None or state.finished:
                 state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
                 rows = rows_of(catalog) | (rows_of(cluster_rows) if cluster_rows else {})
@@ -227,7 +230,7 @@ class LocalCluster:
         return await transact(self._coordinator, begin)
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
-        """Store a page of a restore, note that everything up to `position` has come, and count the page's rows."""
+        """Store a page of a restore and return its row count. All data up to `position` is recorded as stored."""
 
         async def note(transaction: Transaction) -> None:
             state = _unfinished(await _locked_state(transaction, name))
@@ -241,15 +244,15 @@ class LocalCluster:
         planned = await self._plan(name, await self._state(name))
 
         async def check() -> None:
-            # A call that comes late must not write above what clients have committed since the restore's end.
+            # A delayed call must not write on top of what clients have committed since the restore finished.
             if _unfinished(await self._state(name)).attempt != planned.attempt:
                 raise _no_restore()
 
         return await self._landing.store(planned.attempt, planned.plan, planned.keys, data, check)
 
     async def finish_restore(self, name: str) -> None:
-        """Make all that was restored visible at once."""
-        # With millions of commit keys the work outlasts the call, whose repetition then waits for it.
+        """Make everything that was restored visible atomically."""
+        # With millions of commit keys the work outlasts the call. A retry of the call then waits for it.
         await outcome_of(self._catalog.peers.tasks.spawn(self._finish(name)))
 
     async def _finish(self, name: str) -> None:
@@ -269,7 +272,7 @@ class LocalCluster:
         state = await _locked_state(transaction, name)
         await self._catalog.catch_up()
         if state is not None and state.finished:
-            return []  # the answer was lost
+            return []  # a retry after a lost response
         plan = (await self._plan(name, state)).plan
         if plan.cluster is None:
             changes = await self._write_copies(transaction, owner, plan)
@@ -277,7 +280,8 @@ class LocalCluster:
             changes = await write_cluster(self._instance, transaction, owner, plan)
         finished = await self._renewed(_State(0, finished=True, made=_made(plan, changes)))
         await put_locked(transaction, {_plan_key(name): None, _state_key(name): _encode(finished)})
-        await self._coordinator.oracle.next()  # other nodes may have written rows later than this one has heard
+        # Other nodes may have written rows at timestamps that this one has not seen.
+        await self._coordinator.oracle.next()
         for change in changes:
             if isinstance(table := change.descriptor, Table):
                 self._catalog.note_unseen([storage_number(table), *(index.id for index in table.indexes)])
@@ -305,7 +309,7 @@ class LocalCluster:
         return changes
 
     def _stand(self, made: Sequence[tuple[int, int]]) -> bool:
-        """Whether all that a restore has made is still there. A copy's first storage has the number of its oid."""
+        """Whether everything that a restore created still exists. A restored table's first storage is its oid."""
         there = set()
         for database in self._catalog.databases():
             there.add((database.id, 0))
@@ -325,7 +329,7 @@ class LocalCluster:
         self._catalog.purge_wanted.set()
 
     async def _remove(self, transaction: Transaction, name: str, state: _State) -> None:
-        """Remove a restore's state, and unless it is finished its plan and its rows."""
+        """Remove a restore's state. If the restore is unfinished, also remove its plan and its rows."""
         writes: dict[bytes, bytes | None] = {_state_key(name): None}
         if not state.finished:
             writes[_plan_key(name)] = None
@@ -336,13 +340,13 @@ class LocalCluster:
         self._forget(name)
 
     def job(self) -> Job:
-        """The job that removes what restores have left that nobody goes on with."""
+        """Return the job that cleans up after abandoned restores."""
         clock, lull = self._instance.clock, Lull(longest_seconds=10 * TICK_SECONDS)
 
         async def wait() -> None:
             await clock.sleep(TICK_SECONDS)
             while lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
-                await clock.sleep(TICK_SECONDS)  # a round takes a timestamp, whose entry would wake all nodes
+                await clock.sleep(TICK_SECONDS)  # a round allocates a timestamp, whose log entry would wake all nodes
 
         async def cancel_abandoned() -> None:
             for name, state in (await self._states()).items():
@@ -356,10 +360,10 @@ class LocalCluster:
     async def _expire(self, name: str, state: _State, transaction: Transaction) -> None:
         if await _locked_state(transaction, name) == state:
             if not state.finished:
-                log.warning("a restore was given up: what it has written is removed")
+                log.warning("removing the data of an abandoned restore")
             await self._remove(transaction, name, state)
 
-    # ---- what is written down --------------------------------------------------------------------
+    # ---- persistent state ------------------------------------------------------------------------
 
     async def _renewed(self, state: _State) -> _State:
         oracle = self._coordinator.oracle
@@ -383,7 +387,7 @@ class LocalCluster:
         return found
 
     async def _plan(self, name: str, state: _State | None) -> _Planned:
-        """The plan that belongs to a state. Raises QueryError 55000 unless the restore is under way."""
+        """Return the plan for a state. Raises QueryError 55000 unless the restore is in progress."""
         attempt, known = _unfinished(state).attempt, self._plans.get(name)
         if known is None or known.attempt != attempt:
             data = await self._coordinator.read_latest(_plan_key(name))
@@ -410,7 +414,7 @@ def _unfinished(state: _State | None) -> _State:
 
 
 def _no_restore() -> QueryError:
-    return QueryError("there is no such restore any more", "55000", hint="Begin it again.")
+    return QueryError("the restore is no longer in progress", "55000", hint="Start the restore again.")
 
 
 def _made(plan: Plan, changes: Sequence[Change]) -> tuple[tuple[int, int], ...]:

@@ -1,11 +1,13 @@
-"""Merges runs of small backups at the place into backups that keep every moment. The cluster is not asked.
+"""Merges runs of small backups into larger ones that keep every recovery point.
 
-    the parts' blocks, side by side  ->  new files  ->  read back  ->  manifest  ->  `GRACE_SECONDS`  ->  the parts go
+A merge works on the destination alone, and does not call the cluster. `levels` decides what to merge.
 
-A merged backup has a folder that no other attempt uses, and is seen when its manifest is. Until then nothing has
-changed for anybody, so a merge may be cut off anywhere, and several processes may merge at once. A reader that still
-misses a part after the grace period goes on in the merged backup (`state`). `levels` says what is merged.
-Memory holds a block of each part, and the file that is written.
+    merge the parts' blocks  ->  new files  ->  read back  ->  manifest  ->  `GRACE_SECONDS`  ->  delete the parts
+
+Each attempt writes to a unique folder, and the merged backup becomes visible when its manifest is written. Until then
+nothing changes for readers, so a merge may be interrupted at any point, and several processes may merge concurrently. A
+reader that finds a part missing after the grace period continues in the merged backup (see `state`). Only one block of
+each part and the output file are in memory.
 """
 
 from __future__ import annotations
@@ -33,11 +35,11 @@ from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 
 GRACE_SECONDS: Final = limits.declare(__name__, "GRACE_SECONDS", 300, small=2)
-"""Parts stay until the newest backup is this much later than their merge, so that few readers have to look again."""
+"""The parts are kept until the newest backup is this much later than their merge, so few readers have to list again."""
 _STEP_PAIRS: Final = limits.declare(__name__, "_STEP_PAIRS", 256, small=4)
-"""One sort takes this many pairs of each part at most, as it holds the interpreter."""
+"""The maximum number of pairs per part in one sort, because sorting holds the GIL."""
 REST_IN_A_NODE: Final = 6.0
-"""In a node, a merge rests this many times as long as it has sorted. The event loop waits for a thread that sorts."""
+"""On a node, a merge sleeps for this multiple of its sorting time, because a sorting thread stalls the event loop."""
 
 _key: Final = itemgetter(0)
 
@@ -45,11 +47,11 @@ log = logging.getLogger("shardforge.backup")
 
 
 async def merge(archive: Archive, rest: float = 0.0) -> list[Backup]:
-    """Make all merges that are due, and remove the parts of earlier ones. Returns the new backups.
+    """Perform all merges that are due, delete the parts of earlier merges, and return the new backups.
 
-    After each sort it pauses `rest` times as long.
-    It begins with what the archive knows, and lists only the folders that it changes.
-    Nothing is merged without the right to delete, as the place would only grow by it. Raises StorageError.
+    After each sort it sleeps for `rest` times the duration of the sort. It starts from the archive's cached listing,
+    and lists only the folders that it changes. Without permission to delete, nothing is merged, because merging would
+    only make the destination grow. Raises StorageError.
     """
     return await _merge_after(archive, Timestamp(0), rest)
 
@@ -59,10 +61,10 @@ async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[
     while True:
         begun = await archive.unfinished(await archive.known())
         for name in [name for name, started in begun.items() if started is None]:
-            await archive.folder(name)  # a full backup may have been finished just now
+            await archive.folder(name)  # a full backup may have just finished
         survey = await archive.remembered()
         cuts = [started.wanted.since for started in begun.values() if started is not None and started.beside]
-        # With two keys in its chain, a backup would be lost with either.
+        # If a chain used two keys, the loss of either would make the backup unreadable.
         without = {*archive.unmergeable, *(one.folder for one in survey.usable if one.key != archive.codec.key)}
         due = next_merge([backup for backup in survey.usable if backup.after >= after], without, cuts)
         try:
@@ -80,9 +82,10 @@ async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[
 
 
 async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -> None:
-    """Remove what merges have superseded long enough ago, and what interrupted attempts at them have left.
+    """Delete superseded backups whose grace period is over, and the leftovers of interrupted merges.
 
-    The files of a merge under way look like the latter, so all such files stay while this process `is_merging`.
+    The files of a merge in progress look like such leftovers, so no leftovers are deleted while this process
+    `is_merging`.
     """
     ripe = _ripe(survey)
     folders = [backup.id for backup in superseded(survey.superseded, ripe)]
@@ -90,7 +93,7 @@ async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -
         folders += _strays(survey, ripe)
     if not folders:
         return
-    survey = await archive.survey(min(folders))  # the merged backups must still be there
+    survey = await archive.survey(min(folders))  # check that the merged backups still exist
     ripe = _ripe(survey)
     if not is_merging:
         for names in _strays(survey, ripe).values():
@@ -100,7 +103,7 @@ async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -
 
 
 def _ripe(survey: Survey) -> list[Backup]:
-    """The merged backups whose grace period is over."""
+    """Return the merged backups whose grace period is over."""
     return [
         backup
         for backup in (*survey.usable, *survey.superseded)
@@ -109,20 +112,20 @@ def _ripe(survey: Survey) -> list[Backup]:
 
 
 def _strays(survey: Survey, ripe: Sequence[Backup]) -> dict[str, list[str]]:
-    """The files of the attempts whose last parts another merge has taken, by the ids of their folders."""
+    """Return the files of unfinished merges whose last part another merge has covered, keyed by folder id."""
     found: dict[str, list[str]] = {}
     for name, folder in survey.folders.items():
         for level, names in folder.names.strays:
-            # The backup at `since` is the last one of the run before, and no part.
+            # The backup that ends at `since` is the last one of the previous run, and is not a part.
             if any(backup.level >= level and id_of(backup.since) < name <= backup.id for backup in ripe):
                 found.setdefault(name, []).extend(names)
     return found
 
 
 async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backup]) -> None:
-    """Remove the backups that some merged ones supersede.
+    """Delete the backups that the merged backups in `by` supersede.
 
-    The manifest goes last. So an interrupted removal is found again, and never looks like an unfinished backup.
+    The manifest is deleted last. So an interrupted deletion is found again, and never looks like an unfinished backup.
     """
     for backup in sorted(superseded(survey.superseded, by), key=lambda one: (-one.until, one.level)):
         manifest = f"{backup.folder}/manifest"
@@ -134,7 +137,7 @@ async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backu
 
 
 async def _merge_parts(archive: Archive, due: Merge, rest: float) -> Backup | None:
-    """Return the merged backup; None if a part cannot be read, or if another process has merged or removed one."""
+    """Merge the parts. Returns None if a part is unreadable, or another process has merged or removed one."""
     first, last = due.parts[0], due.parts[-1]
     subfolder = f"merged-{due.level:02}-{archive.token()[:16]}-{last.id}"
     files: list[File] = []
@@ -158,8 +161,8 @@ async def _merge_parts(archive: Archive, due: Merge, rest: float) -> Backup | No
         return None
     merged = replace(merged, merged_at=backups[-1].until)
     await archive.write(f"{merged.folder}/manifest", merged)
-    if _are_usable(due.parts, await usable()):  # else the same merge would be made without end
-        raise StorageError(f"the place does not show backup {merged.folder}, which was just written")
+    if _are_usable(due.parts, await usable()):  # otherwise the same merge would repeat forever
+        raise StorageError(f"the destination does not list backup {merged.folder}, which was just written")
     return merged
 
 
@@ -221,7 +224,7 @@ async def _write_files(
             if writer.size >= FILE_BYTES and not sorter.is_done:
                 await store(writer, sorter.last)
                 writer = new_writer()
-                await _merge_after(archive, last.until, rest)  # new backups do not pile up behind a long merge
+                await _merge_after(archive, last.until, rest)  # so new backups do not pile up behind a long merge
     finally:
         for reader in readers:
             await reader.aclose()
@@ -229,7 +232,7 @@ async def _write_files(
 
 
 async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs]:
-    """Yield the blocks of a part. One that is damaged, archived or incomplete is noted as unmergeable."""
+    """Yield the blocks of a part. A corrupt, archived or incomplete part is recorded as unmergeable."""
     try:
         for file in backup.files:
             name, count = f"{backup.id}/{file.name}", 0
@@ -248,11 +251,11 @@ async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs]:
 
 
 class _Sorter:
-    """Brings the versions of several backups into one order, and cuts them into blocks."""
+    """Merges the versions of several backups into key order, and cuts them into blocks."""
 
     def __init__(self, count: int) -> None:
         self._blocks: dict[int, Pairs] = {number: [] for number in range(count)}
-        """The block at hand of each backup that is not at its end."""
+        """The current block of each backup that is not exhausted."""
         self._taken = [0] * count
         self._sorted: Pairs = []
         self._size = 0
@@ -261,15 +264,15 @@ class _Sorter:
 
     @property
     def is_done(self) -> bool:
-        """Whether all backups are at their ends."""
+        """Whether all backups are exhausted."""
         return not self._blocks
 
     def hungry(self) -> list[int]:
-        """The backups whose next block is needed."""
+        """Return the backups whose next block is needed."""
         return [number for number, block in self._blocks.items() if self._taken[number] == len(block)]
 
     def feed(self, number: int, block: Pairs | None) -> None:
-        """Take the next block of a backup; None: it has no more."""
+        """Supply the next block of a backup, or None if it has no more."""
         if block is None:
             del self._blocks[number]
         else:
@@ -279,7 +282,7 @@ class _Sorter:
         """Write versions until another block is needed or the file is full."""
         while self._blocks and not self.hungry() and writer.size < FILE_BYTES:
             for key, value in self._step():
-                if key != self.last:  # two parts overlap if they were made at once
+                if key != self.last:  # two parts overlap if they were made concurrently
                     self._sorted.append((key, value))
                     self._size += len(key) + len(value)
                     self.last = key
@@ -289,7 +292,7 @@ class _Sorter:
             self._write(writer)
 
     def _step(self) -> Pairs:
-        """The next versions. No backup has one before their last that is not at hand."""
+        """Return the next versions in order, up to a key below which no backup has any unread version."""
         ends = {number: min(self._taken[number] + _STEP_PAIRS, len(block)) for number, block in self._blocks.items()}
         high = min(block[ends[number] - 1][0] for number, block in self._blocks.items())
         found: Pairs = []

@@ -1,7 +1,8 @@
-"""The roles that restored objects name, where the cluster lacks them or gives them more power. PURE.
+"""Handles the roles of restored objects that the cluster lacks, or that have more privileges there. PURE.
 
-Views and SECURITY DEFINER routines run with their owner's rights, and restrictive policies follow memberships.
-So a missing role is neither replaced by another nor left out: it is created, without any rights of its own.
+Views and SECURITY DEFINER routines run with their owner's privileges, and restrictive policies depend on role
+memberships. So a missing role is neither replaced by another nor omitted. It is created, without any privileges of its
+own.
 """
 
 from __future__ import annotations
@@ -24,10 +25,11 @@ from shardforge.sql.stored.references import ROLES, Kind, pruned, references
 def roles_to_create(
     objects: Sequence[Descriptor], theirs: Mapping[int, Role], known: Collection[int], *, in_rows: bool
 ) -> list[Role]:
-    """A NOLOGIN role for each one that the objects name and that is not `known`. All oids are those of the backup.
+    """Return a NOLOGIN role for each role that the objects refer to and that is not `known`.
 
-    `in_rows`: their rows may name any role, as those of large objects always may.
-    The backup itself may lack an owner, because old releases let a role be dropped while it had objects.
+    All oids are those of the backup. `in_rows` means that the objects' rows may refer to any role, which is always true
+    for large objects. An owner may be missing from the backup itself, because old releases allowed dropping a role that
+    owned objects.
     """
     names: dict[int, str] = {}
     for found in objects:
@@ -43,12 +45,12 @@ def roles_to_create(
 
 
 def without_unknown_roles(found: Descriptor, known: Collection[int]) -> Descriptor:
-    """The object without the grants, policies and settings of roles that the backup's cluster had dropped."""
+    """Return the object without the grants, policies and settings of roles that were dropped before the backup."""
     return pruned(found, lambda one: one.kind not in ROLES or one.oid < FIRST_USER_OID or one.oid in known)[0]
 
 
 def check_owner(found: Descriptor, theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> None:
-    """Raises: 42501 if an object would run code or queries with a power that its owner did not have."""
+    """Raise 42501 if an object would run code or queries with a privilege that its owner did not have."""
     if not isinstance(found, Table | View | Routine) or found.owner not in namesakes or not _acts_as_owner(found):
         return
     old, new = theirs[found.owner], namesakes[found.owner]
@@ -68,19 +70,19 @@ def _acts_as_owner(found: Table | View | Routine) -> bool:
 
 
 def without_memberships(theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> set[int]:
-    """The backup's roles that the cluster lacks, or has only as an earlier restore creates them."""
+    """Return the backup's roles that the cluster lacks, or has only as placeholders like those a restore creates."""
     groups = {group for role in namesakes.values() for group in role.member_of}
     used = {oid for oid, role in namesakes.items() if role.login or role.member_of or role.id in groups}
     return theirs.keys() - used - {SUPERUSER}
 
 
 class LostMemberships:
-    """The memberships of a backup that lead through a role which is `without_memberships` here."""
+    """The memberships in a backup that are lost because they pass through a role in `without_memberships`."""
 
     def __init__(self, theirs: Mapping[int, Role], missing: Collection[int]) -> None:
         self._roles = {**PREDEFINED, **theirs}
         self._groups: dict[int, tuple[set[int], set[int]]] = {}
-        """For each role that loses any: the roles whose rights it had, and those that it keeps."""
+        """For each role that loses a membership: the roles whose privileges it had, and those that it keeps."""
         for oid in each(theirs if missing else ()):
             before, after = self._reached(oid, ()), self._reached(oid, missing)
             if before != after:
@@ -96,7 +98,7 @@ class LostMemberships:
         return found
 
     def with_restrictions_kept(self, found: Descriptor, known: Collection[int]) -> Descriptor:
-        """The object with restrictive policies that name each `known` role which they would no longer reach."""
+        """Return the object with each restrictive policy extended to the `known` roles that would escape it."""
         if not self._groups or not isinstance(found, Table):
             return found
         return replace(

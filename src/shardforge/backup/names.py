@@ -1,4 +1,4 @@
-"""Names in a living database, for the objects of a backup. PURE."""
+"""Looks up and assigns names in the target database for the objects of a backup. PURE."""
 
 from __future__ import annotations
 
@@ -30,24 +30,27 @@ _WORDS: Mapping[type, str] = {
 
 
 def described(found: Object) -> str:
-    """An object as a notice names it."""
+    """Describe an object for use in a notice."""
     word = "materialized view" if isinstance(found, Table) and found.query is not None else _WORDS[type(found)]
     return f'{word} "{found.name}"'
 
 
 def password_notices(living: Role, restored: Role) -> list[str]:
-    """The notice that a restore changes a role's password, if it does."""
+    """Return a notice if the restore changes a role's password."""
     fate = "removed: the backup has none" if restored.verifier is None else "replaced by that of the backup"
     return [] if living.verifier == restored.verifier else [f'the password of role "{living.name}" is {fate}']
 
 
 def unquoted(name: str) -> str:
-    """A name without its double quotes, if it has them. Its case counts either way."""
+    """Strip the double quotes from a name, if it has them. Names are case-sensitive with or without quotes."""
     return name[1:-1].replace('""', '"') if re.fullmatch(_QUOTED, name) else name
 
 
 def readings(table: str) -> list[tuple[str, str]]:
-    """The schemas and names that [SCHEMA.]NAME may mean. Earlier releases knew no quotes, and their reading wins."""
+    """Return the (schema, name) pairs that [SCHEMA.]NAME may mean.
+
+    Earlier releases did not support quotes, and their interpretation takes precedence.
+    """
     schema, _, name = table.rpartition(".")
     found = [(schema or "public", name)]
     if match := _QUALIFIED.fullmatch(table):
@@ -56,26 +59,29 @@ def readings(table: str) -> list[tuple[str, str]]:
 
 
 def cut(name: str, ending: str = "") -> str:
-    """A name with an ending, shortened so that both fit into an identifier."""
+    """Append `ending` to a name, truncating the name so that the result fits into an identifier."""
     return name.encode()[: NAME_MAX - len(ending)].decode(errors="ignore") + ending
 
 
 class Names:
-    """The names that a living database has, and those that a restore has given out."""
+    """The names that exist in the target database, and those that a restore has assigned."""
 
     def __init__(self, inside: CatalogSnapshot, schemas: Mapping[int, Schema]) -> None:
-        """`schemas` are those of the backup, whose oids all arguments have."""
+        """`schemas` are the backup's schemas. All method arguments use the backup's oids."""
         self._inside = inside
         self._schemas = schemas
         self._taken: set[tuple[type | None, int, str]] = set()
 
     def schema(self, old: int) -> Schema | None:
-        """The living schema with the name of one in the backup."""
+        """Return the existing schema with the same name as a schema in the backup."""
         found = self._schemas.get(old)
         return self._inside.schema_by_id(old) if found is None else self._inside.schema_by_name(found.name)
 
     def living(self, like: InSchema, name: str) -> Relation | InSchema | None:
-        """The living object that would be in the way of one with that name. A routine has the living types."""
+        """Return the existing object that would conflict with `like` under this name.
+
+        The parameter types of a routine must already be mapped to the oids of the target database.
+        """
         inside, schema = self._inside, self.schema(like.schema_id)
         if schema is None:
             return None
@@ -88,11 +94,11 @@ class Names:
         return inside.relation_in(schema, name) or inside.type_in(schema, name)
 
     def is_free(self, like: InSchema, name: str) -> bool:
-        """Whether an object of that kind and schema can get the name."""
+        """Whether the name is available for an object with the kind and schema of `like`."""
         return _key(like, name) not in self._taken and self.living(like, name) is None
 
     def take(self, like: InSchema, wanted: str) -> str:
-        """Give out the name, or that name with the first number that makes it free."""
+        """Assign the wanted name, or that name with the lowest numeric suffix that makes it available."""
         names = (cut(wanted, str(number or "")) for number in count())
         name = next(name for name in names if self.is_free(like, name))
         self._taken.add(_key(like, name))
@@ -100,7 +106,7 @@ class Names:
 
 
 def _key(like: InSchema, name: str) -> tuple[type | None, int, str]:
-    """Relations and types share their names. Each other kind has its own."""
+    """Relations and types share a namespace. Every other kind of object has its own."""
     if isinstance(like, Routine):
         return Routine, like.schema_id, name + signature(like).removeprefix(like.name)
     return type(like) if isinstance(like, NamedObject) else None, like.schema_id, name

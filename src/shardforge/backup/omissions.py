@@ -1,4 +1,7 @@
-"""What a restore reports. A notice with a kind is a loss, which fails it unless that kind is accepted. PURE."""
+"""Defines the kinds of loss that a restore can report. PURE.
+
+A notice that has a kind reports a loss, which fails the restore unless the user has accepted that kind.
+"""
 
 from __future__ import annotations
 
@@ -32,4 +35,4 @@ class Omitted(StrEnum):
 
 
 Notices = dict[str, Omitted | None]
-"""The texts of notices in their order, each with its kind of loss, or None if nothing is lost."""
+"""The texts of notices in order, each with its kind of loss, or None if nothing is lost."""

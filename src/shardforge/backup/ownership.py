@@ -1,9 +1,11 @@
-"""A place takes the backups of one cluster. Otherwise a restore could bring another's data, and `prune` remove its own.
+"""Ensures that only one cluster at a time writes backups to a destination.
 
-    cluster-000001, cluster-000002, ...   the id of each cluster that has had the place; the last one has it now
+Otherwise a restore could return another cluster's data, and `prune` could delete this cluster's backups.
 
-A claim is a new file that only one writer can make. So two clusters never both succeed, and nothing has to be replaced.
-A place of an earlier release has no claim, and belongs to the cluster that writes there next.
+    cluster-000001, cluster-000002, ...   one *claim* per owning cluster; the last is the current owner
+
+A claim is a new file, which only one writer can create. So two clusters never both succeed, and no file is overwritten.
+A destination of an earlier release has no claim, and goes to the next cluster that writes to it.
 """
 
 from __future__ import annotations
@@ -24,9 +26,11 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
-"""A cluster knows its newest backup for this many timestamps at least, even while they advance slower than time."""
+"""A cluster remembers its newest backup for at least this range of timestamps, even while timestamps advance more
+slowly than wall-clock time.
+"""
 _HINT: Final = (
-    "Give each cluster a place of its own. If this cluster has replaced the other one, as after a restore,"
+    "Give each cluster its own destination. If this cluster has replaced the other one, as after a restore,"
     " make one backup with `shardforge backup create --take-over`."
     " If the other one has replaced this one, stop the writes here with `shardforge standby demote --no-backup`."
 )
@@ -35,37 +39,43 @@ log = logging.getLogger("shardforge.backup")
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """A cluster's claim to a place."""
+    """A cluster's claim to a destination."""
 
     cluster: str
-    """Empty: a node of release 0.4.0 was asked, which does not tell the id. Any cluster may claim the place then."""
+    """Empty if the node was of release 0.4.0, which does not report the id.
+
+    Any cluster may then claim the destination.
+    """
     lineage: Lineage = Lineage()
     key: str = ORIGINAL
-    """A new key renews the claim. So the old key is not needed for it, and nobody who lacks the new one goes on."""
+    """A new key writes a new claim.
+
+    So the old key is not needed to read the claim, and a writer that lacks the new key stops.
+    """
 
 
 class ForeignPlaceError(QueryError):
-    """The place belongs to another cluster. Trying again does not help."""
+    """The destination belongs to another cluster. Retrying does not help."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, "55000", hint=_HINT)
 
 
 async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take_over: bool) -> tuple[int, Lineage]:
-    """Let a cluster write to a place, and return its claim's number and lineage. `backups` were listed before `held`.
+    """Check that a cluster may write to a destination, and return the number and lineage of its claim.
 
-    Raises: ForeignPlaceError.
+    `backups` must have been listed before `held` was taken. Raises ForeignPlaceError.
     """
     claims, last = await _last_claim(archive, backups, needs_key=not take_over)
     owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
     elif owner and owner != held.cluster:
-        raise ForeignPlaceError(f"the place holds the backups of another cluster, {owner}")
+        raise ForeignPlaceError(f"the destination holds the backups of another cluster, {owner}")
     elif _has_twin(backups, held):
-        raise ForeignPlaceError("the place has a backup that this cluster did not make, but a copy of its disks did")
+        raise ForeignPlaceError("this cluster's destination has a backup that was made by a copy of its disks")
     elif backups and not owner and not (held.last or held.full):
-        log.warning("this cluster does not know the backups there, which name no cluster: the place is its own now")
+        log.warning("claiming a destination whose backups have no cluster id and are unknown to this cluster")
     claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over), archive.codec.key)
     if claim == last and claims:
         return claims, last.lineage
@@ -74,7 +84,7 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
 
 
 def _lineage(last: Claim, backups: Sequence[Backup], held: Held, *, take_over: bool) -> Lineage:
-    """The lineage of a cluster that is admitted. It is a new one unless the cluster remembers the last backup."""
+    """Return the lineage of an admitted cluster. It is a new one unless the cluster remembers the last backup."""
     owned = [backup for backup in backups if backup.cluster and backup.cluster == last.cluster]
     has_forgotten = any(backup.until > max(held.newest, last.lineage.began) for backup in owned)
     if not take_over and not has_forgotten:
@@ -89,16 +99,16 @@ def _lineage(last: Claim, backups: Sequence[Backup], held: Held, *, take_over: b
 async def inherit(
     archive: Archive, backups: Sequence[Backup], cluster: str, now: Timestamp, predecessors: Collection[str]
 ) -> None:
-    """Let a cluster claim a place that one of its predecessors has, without a backup. `now` is by its own clock.
+    """Claim a destination that one of the cluster's predecessors owns, without making a backup.
 
-    Raises: ForeignPlaceError if a third cluster has the place.
+    `now` is a timestamp of this cluster. Raises ForeignPlaceError if a third cluster owns the destination.
     """
     claims, last = await _last_claim(archive, backups)
     owner = last.cluster
     if claims and owner == cluster:
         return
     if owner not in ("", cluster, *predecessors):
-        raise ForeignPlaceError(f"the place has gone to a cluster that this one has not followed, {owner}")
+        raise ForeignPlaceError(f"the destination now belongs to a cluster that this one has not followed, {owner}")
     _check_order(backups, now)
     await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now), archive.codec.key))
 
@@ -107,18 +117,18 @@ async def _write_claim(archive: Archive, number: int, claim: Claim) -> None:
     await archive.write(claim_name(number), claim, once=True)
     found = await archive.document(claim_name(number), Claim)
     if not isinstance(found, Claim) or found.cluster != claim.cluster:
-        raise ForeignPlaceError("another cluster has just taken the place")
+        raise ForeignPlaceError("another cluster has just claimed the destination")
 
 
 async def owner_of(archive: Archive) -> str:
-    """The cluster that has a place; empty if none is named there."""
+    """Return the id of the cluster that owns a destination, or an empty string if none is recorded."""
     archive.listed_claim = last_claim_in(await archive.place.names(start=CLAIMS))
     _, last = await _last_claim(archive, ())
     return last.cluster or (await _last_claim(archive, await archive.backups()))[1].cluster
 
 
 async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
-    """Raises: ForeignPlaceError if another cluster has taken the place since `admit` returned `claim`."""
+    """Raise ForeignPlaceError if another cluster has claimed the destination since `admit` returned `claim`."""
     for number in count(claim + 1):
         later = await archive.document(claim_name(number), Claim)
         if isinstance(later, MissingKey):
@@ -126,17 +136,17 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
         if not isinstance(later, Claim):
             return
         if later.cluster != cluster:
-            raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
+            raise ForeignPlaceError(f"cluster {later.cluster} has taken over the destination")
 
 
 async def is_owner(archive: Archive, backups: Sequence[Backup], held: Held) -> bool:
-    """Whether a cluster surely has a place. Nothing is written. `backups` were listed before `held`."""
+    """Whether a cluster definitely owns a destination. Writes nothing. `backups` must be listed before `held`."""
     _, last = await _last_claim(archive, backups)
     return last.cluster == held.cluster and not _has_twin(backups, held)
 
 
 async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key: bool = True) -> tuple[int, Claim]:
-    """The last claim, and its number. Where it is lost, the newest backup stands for it."""
+    """Return the last claim and its number. If the claim is lost, it is reconstructed from the newest backup."""
     last: Claim | str | None = None
     for number in count(max(0, archive.listed_claim - 1)):
         found = await archive.document(claim_name(number + 1), Claim)
@@ -158,17 +168,17 @@ async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key:
 
 def _locked_out(reason: MissingKey) -> QueryError:
     hint = "Add that key. If it is lost, make one backup with `shardforge backup create --take-over`."
-    return QueryError(f"the key of the place has been changed: {reason}", "28P01", hint=hint)
+    return QueryError(f"the key of the destination has been changed: {reason}", "28P01", hint=hint)
 
 
 def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
-    """Whether a backup with the cluster's id is newer than any that the cluster has made."""
+    """Whether a backup with the cluster's id is newer than any that this cluster has made."""
     recent = max(held.newest, held.timestamp - _REMEMBERED_US)
     return any(backup.cluster == held.cluster and backup.until > recent for backup in backups)
 
 
 def _check_order(backups: Sequence[Backup], now: Timestamp) -> None:
-    """A restore takes the backup with the latest timestamp, which has to be one of the new owner."""
+    """Check that the new owner's backups will sort last, because a restore picks the latest timestamp."""
     if backups and backups[-1].until >= now:
-        message = f"backup {backups[-1].id} is newer than the present by this cluster's clock"
-        raise QueryError(message, "55000", hint="Set the clocks right, or choose another place.")
+        message = f"backup {backups[-1].id} is in the future by this cluster's clock"
+        raise QueryError(message, "55000", hint="Correct the clocks, or choose another destination.")

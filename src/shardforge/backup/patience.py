@@ -1,4 +1,4 @@
-"""Calls that outlive the loss of a node: each may be made again without harm."""
+"""Retries idempotent cluster calls, so that a backup or a restore survives the loss of a node."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ BACKOFF: Final = Backoff(0.2, 2.0)
 
 
 async def patient[T](call: Callable[[], Awaitable[T]]) -> T:
-    """The call's result, as soon as a node gives one. Raises DatabaseError in the end, or for what will not pass."""
+    """Retry a call until it succeeds. Raises DatabaseError for a permanent error, or after `PATIENCE_SECONDS`."""
     return await retry(call, BACKOFF, seconds=PATIENCE_SECONDS)

@@ -1,6 +1,7 @@
-"""Where backups lie: a folder, or an object store (S3, Google Cloud, Azure).
+"""Reads and writes a backup destination (`Place`): a folder, or an object store (S3, Google Cloud, Azure).
 
-Whoever puts an object puts it whole: nobody ever reads a part of one. In a folder it is on disk before it has its name.
+Writes are atomic, so a reader never sees a partly written object. In a folder, a file is durable before it gets its
+final name.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from shardforge.errors import QueryError
 from shardforge.storage.private_files import create_folder
 
 SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
-"""The schemes of object stores, each with the prefix of its environment variables."""
+"""The URL schemes of object stores, each with the prefix of its environment variables."""
 _CONNECTION_SETTINGS: Final = (
     "allow_http allow_invalid_certificates connect_timeout default_content_type http1_only http2_only"
     " http2_keep_alive_interval http2_keep_alive_timeout http2_keep_alive_while_idle pool_idle_timeout"
@@ -36,37 +37,43 @@ _CONNECTION_SETTINGS: Final = (
 PART_BYTES: Final = 5 << 20
 PARTS_AT_ONCE: Final = 4
 _NO_PROXY: Final = {"proxy_url": "http://127.0.0.1:0", "proxy_excludes": "*,0.0.0.0/0,::/0"}
-"""obstore ignores https_proxy and the like only if it is given a proxy. This one is used for no name or address."""
+"""obstore ignores https_proxy and similar variables only if it is given a proxy. This one excludes every host."""
 _UPLOADS: Final[Any] = {"timeout": "15m"}
-"""No timeout of obstore notices that an upload advances. The parts under way arrive in this time at 0.2 Mbit/s."""
+"""obstore has no timeout that resets as an upload progresses.
+
+This one lets the parts in flight finish at 0.2 Mbit/s.
+"""
 _OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
-"""An answer may take as long as its bytes keep coming."""
+"""A response may take a long time, provided that data keeps arriving."""
 _SMALL_BYTES: Final = 256 << 10
-"""An object up to this size is sent like any other request."""
+"""An upload up to this size uses the same timeouts as other requests."""
 _BEFORE_OUR_NAMES: Final = "0"
-"""Listings start here, behind keys such as `folder//x` and `folder/../x`, at which obstore fails."""
+"""Listings start here, to skip keys such as `folder//x` and `folder/../x`, on which obstore fails."""
 
 
 class NoPlaceError(QueryError):
-    """A destination has no folder, or no header."""
+    """The destination's folder or header does not exist."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, "58P01")
 
 
 class Place(Protocol):
-    """Objects by name; a name may have folders in it. Raises StorageError; 42501 where one object is off limits."""
+    """A store of named objects. A name may include folders.
+
+    Methods raise StorageError, with SQLSTATE 42501 if only a single object is inaccessible.
+    """
 
     async def put(self, name: str, data: bytes) -> None:
-        """Write an object, in place of an older one of that name."""
+        """Write an object, replacing any existing one with that name."""
         ...
 
     async def put_new(self, name: str, data: bytes) -> None:
-        """Write a small object, unless there is one of that name."""
+        """Write a small object, unless one with that name exists."""
         ...
 
     async def get(self, name: str) -> bytes | None:
-        """The object; None if there is none."""
+        """Read a whole object. Returns None if it does not exist."""
         ...
 
     async def part(self, name: str, start: int, length: int) -> bytes:
@@ -74,25 +81,25 @@ class Place(Protocol):
         ...
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        """The objects in a folder and below it, or in all folders from the name `start` on, with their sizes."""
+        """Return the sizes of the objects under the folder `prefix`, or in all folders from the name `start` on."""
         ...
 
     async def delete(self, names: Iterable[str]) -> None:
-        """Remove objects, those that are there."""
+        """Delete objects, ignoring those that do not exist."""
         ...
 
 
 class StoredPlace:
-    """A folder, or a part of an object store.
+    """A destination in a folder, or under a prefix of an object store.
 
-    Calls run on threads of ours. obstore's own coroutines are woken by threads of its runtime, which nothing stops: one
-    that is late aborts a process that is about to end.
+    Calls run on our own threads. obstore's coroutines are not used, because threads of its runtime wake them, and those
+    threads cannot be stopped: a late wake-up aborts a process that is exiting.
     """
 
     def __init__(self, destination: str, *, create: bool = False) -> None:
-        """`destination`: a path, or a URL such as s3://bucket/folder; `create`: make the folder.
+        """`destination` is a path, or a URL such as s3://bucket/folder. `create` creates a missing folder.
 
-        Raises QueryError 22023, StorageError.
+        Raises QueryError 22023 or StorageError.
         """
         self._folder: Path | None = None
         self._provider = SCHEMES.get(destination.partition("://")[0], "") if "://" in destination else ""
@@ -102,7 +109,8 @@ class StoredPlace:
                 self._store = self._client(is_large=False)
             elif not destination.startswith("file://") and ("://" in destination or is_address(destination)):
                 hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
-                raise QueryError("this address is no place for backups", "22023", hint=hint)  # it may hold a password
+                # Not echoed: it may hold a password.
+                raise QueryError("this address is not a valid backup destination", "22023", hint=hint)
             else:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():
@@ -113,7 +121,7 @@ class StoredPlace:
         return await on_place_thread(failures(doing, self._provider)(call))
 
     async def put(self, name: str, data: bytes) -> None:
-        """Write an object, and replace an older one of that name."""
+        """Write an object, replacing any existing one with that name."""
         await self._on_thread(f"could not write {name}", partial(self._put, name, data))
 
     def _put(self, name: str, data: bytes) -> None:
@@ -126,7 +134,7 @@ class StoredPlace:
         obstore.put(self._client(is_large=len(data) > _SMALL_BYTES), name, data, **options)
 
     async def put_new(self, name: str, data: bytes) -> None:
-        """Write a small object, unless there is one of that name."""
+        """Write a small object, unless one with that name exists."""
         await self._on_thread(f"could not write {name}", partial(self._put_new, name, data))
 
     def _put_new(self, name: str, data: bytes) -> None:
@@ -139,7 +147,7 @@ class StoredPlace:
                 self._upload(name, data)
 
     async def get(self, name: str) -> bytes | None:
-        """Read a whole object, or return None if there is none."""
+        """Read a whole object. Returns None if it does not exist."""
         return await self._on_thread(f"could not read {name}", partial(self._get, name))
 
     def _get(self, name: str) -> bytes | None:
@@ -160,7 +168,7 @@ class StoredPlace:
         return bytes(obstore.get_range(self._store, name, start=start, length=length))
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        """List the objects in a folder and below it, or in all folders from the name `start` on, with their sizes."""
+        """Return the sizes of the objects under the folder `prefix`, or in all folders from the name `start` on."""
         return await self._on_thread("could not list the backups", partial(self._names, prefix, start))
 
     def _names(self, prefix: str, start: str) -> dict[str, int]:
@@ -174,15 +182,18 @@ class StoredPlace:
             return self._listed_by_folder(start)
 
     def _listed(self, prefix: str, start: str) -> dict[str, int]:
-        # SeaweedFS passes over a whole folder if the offset is its name.
+        # SeaweedFS skips a whole folder if the offset equals its name.
         offset = start[:-1] or (None if prefix else _BEFORE_OUR_NAMES)
         listed = obstore.list(self._store, prefix or None, offset=offset)
         found = {one["path"]: one["size"] for batch in listed for one in batch if one["path"] >= start}
-        found.pop(prefix, None)  # a provider's console makes a folder as an empty object with the folder's name
+        found.pop(prefix, None)  # a provider's console creates a folder as an empty object with the folder's name
         return found
 
     def _listed_by_folder(self, start: str) -> dict[str, int]:
-        """This takes a request for each backup, and enters no foreign folder, which counts as one empty object."""
+        """List with one request per backup.
+
+        A folder that is not ours is not entered, and counts as one empty object.
+        """
         top = obstore.list_with_delimiter(self._store)
         found = {one["path"]: one["size"] for one in top["objects"] if one["path"] and one["path"] >= start}
         for name in top["common_prefixes"]:
@@ -191,8 +202,8 @@ class StoredPlace:
         return found
 
     async def delete(self, names: Iterable[str]) -> None:
-        """Remove those of the objects that exist."""
-        await self._on_thread("could not remove what is not needed any more", partial(self._delete, list(names)))
+        """Delete objects, ignoring those that do not exist."""
+        await self._on_thread("could not remove obsolete backup files", partial(self._delete, list(names)))
 
     def _delete(self, names: Sequence[str]) -> None:
         if self._folder is not None:
@@ -210,13 +221,13 @@ def _client(url: str, *, is_large: bool) -> Any:
 
 
 def _needs_checksums(url: str) -> bool:
-    """S3 demands one under object lock. For servers that refuse one, AWS's own tools have this variable too."""
+    """S3 requires checksums under object lock. AWS's own tools use the same variable to disable them."""
     is_off = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
     return SCHEMES[url.partition("://")[0]] == "AWS" and not is_off and "AWS_CHECKSUM_ALGORITHM" not in os.environ
 
 
 def _connection_settings(url: str) -> dict[str, str]:
-    """Settings such as AWS_ALLOW_HTTP. obstore ignores the environment's as soon as it is given a timeout."""
+    """Read settings such as AWS_ALLOW_HTTP. obstore ignores those in the environment once it is given a timeout."""
     prefix = SCHEMES[url.partition("://")[0]]
     variables = {name: f"{prefix}_{name.upper()}" for name in _CONNECTION_SETTINGS}
     given = {name: os.environ[variable] for name, variable in variables.items() if variable in os.environ}

@@ -1,7 +1,7 @@
-"""Plans a restore of everything, one database, or one table.
+"""Plans a restore of everything, of one database, or of one table.
 
-A plan is made once, from the catalog's rows as they were at the moment that is restored, and written down: whoever goes
-on with an interrupted restore uses the same numbers. Nothing of it is in the catalog before all data is there.
+A plan is made once, from the catalog rows at the restored timestamp, and is persisted, so that a resumed restore uses
+the same oids and storage numbers. None of its objects enters the catalog before all data has been stored.
 """
 
 from __future__ import annotations
@@ -40,76 +40,76 @@ from shardforge.txn.numbers.counter import COUNTER_KEY
 from shardforge.versions import ClusterVersion
 
 CLUSTER_KEYS: Final = (codec.OID_COUNTER, codec.SETTINGS_KEY, COUNTER_KEY)
-"""The rows that describe no object: the counters of oids and of transaction ids, and the settings of ALTER SYSTEM."""
+"""The keys of the rows that describe no object: the oid and transaction id counters, and the ALTER SYSTEM settings."""
 CATALOG_SPANS: Final = tuple(
     (start, prefix_end(start)) for start in sorted((codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX, *CLUSTER_KEYS))
 )
-"""Where the rows are that a plan is made from."""
+"""The key spans of the rows that a plan is made from."""
 PLANS_PREFIX: Final = meta_key("restore", "plan")
-"""Where the plans of unfinished restores are."""
+"""The key prefix of the plans of unfinished restores."""
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """The objects to restore; all empty: everything."""
+    """The objects to restore. If all fields are empty, everything is restored."""
 
     database: str = ""
     table: str = ""
-    """[SCHEMA.]NAME in the database. Each part may stand in double quotes."""
+    """[SCHEMA.]NAME in the database. Each part may be double-quoted."""
     name: str = ""
-    """The new name of the database or the table; empty: as it was."""
+    """The new name of the database or the table. Empty keeps the original name."""
 
     @property
     def is_everything(self) -> bool:
-        """Whether it means all databases and roles."""
+        """Whether all databases and roles are selected."""
         return not (self.database or self.table)
 
 
 class ClusterState(msgspec.Struct, frozen=True):
-    """What a restore into an empty cluster brings besides the objects."""
+    """The cluster-wide state that a restore into an empty cluster includes in addition to the objects."""
 
     commit_keys: Table
-    """The staging table of their records, which is among the plan's tables too."""
+    """The staging table for the commit key records. It is also among the plan's tables."""
     settings: dict[str, str]
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The objects that a restore makes."""
+    """The objects that a restore creates."""
 
     rows: tuple[bytes, ...]
-    """The new objects' descriptors, as the catalog keeps them."""
+    """The descriptors of the new objects, encoded as catalog rows."""
     tables: tuple[tuple[Table, Table], ...]
-    """Tables as they were, and as they are to be."""
+    """Pairs of a table's descriptor in the backup and its new descriptor."""
     positions: dict[int, bytes]
-    """Where sequences are, by their new storage."""
+    """The positions of sequences, keyed by their new storage numbers."""
     notices: tuple[str, ...] = ()
     """Notices for the user."""
     types: dict[int, int] = {}
-    """The new oids that stored rows may hold, by their old ones: those of types, and those of roles."""
+    """Maps old to new oids for the oids that stored rows may contain: those of types and of roles."""
     cluster: ClusterState | None = None
-    """None: the objects are copies with new oids."""
+    """None if the objects are restored as copies with new oids."""
     lent_types: tuple[LentType, ...] = ()
-    """The living types for which the rows are written, as they were when the plan was made."""
+    """The existing types that the rows are written for, as they were when the plan was made."""
     losses: dict[str, str] = {}
     """The kind of each notice that reports a loss."""
     regs: RegMap = UNCHANGED
 
     def with_notices(self, more: Notices) -> Plan:
-        """The plan with further notices."""
+        """Return the plan with additional notices."""
         losses = {text: kind.value for text, kind in more.items() if kind is not None}
         return replace(self, notices=(*self.notices, *more), losses=self.losses | losses)
 
     def position_rows(self) -> dict[bytes, bytes | None]:
-        """The positions by their keys."""
+        """Return the sequence positions, keyed by their row keys."""
         return {codec.sequence_key(storage): position for storage, position in self.positions.items()}
 
 
 def new_oids_notice(reason: str) -> str:
-    """The notice for a restore of everything that cannot bring the same cluster."""
+    """Return the notice for a restore of everything that cannot reproduce the cluster exactly."""
     return f"objects get new oids, and commit keys and the settings of ALTER SYSTEM are left out: {reason}"
 
 
 class Contents:
-    """The catalog of a backup at one moment."""
+    """The catalog of a backup at one timestamp."""
 
     def __init__(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         self.roles: dict[int, Role] = {}
@@ -117,9 +117,9 @@ class Contents:
         self.objects: dict[int, list[Object]] = {}
         self.positions: dict[int, bytes] = {}
         self.cluster_rows: dict[bytes, bytes] = {}
-        """Those of `CLUSTER_KEYS`. A command of release 0.5.0 sends none."""
+        """The rows of `CLUSTER_KEYS`. A command of release 0.5.0 sends none."""
         self.invalid_indexes: dict[int, Notices] = {}
-        """The notices for the indexes that `objects` lack, by the oid of their table."""
+        """The notices for the indexes that were removed from `objects`, keyed by table oid."""
         for key, value in rows:
             yield_point()
             if key in CLUSTER_KEYS:
@@ -139,11 +139,11 @@ class Contents:
                     self.invalid_indexes[found.id] = notices
 
     def database(self, name: str) -> Database:
-        """The database of that name. Raises 3D000."""
+        """Return the database with this name. Raises 3D000."""
         by_name = {found.name: found for found in self.databases.values()}
         if found := by_name.get(name) or by_name.get(unquoted(name)):
             return found
-        raise QueryError(f'the backup has no database "{name}" at that moment', "3D000")
+        raise QueryError(f'the backup has no database "{name}" at that time', "3D000")
 
 
 def _storage_of(found: Table | Sequence) -> int:
@@ -151,14 +151,17 @@ def _storage_of(found: Table | Sequence) -> int:
 
 
 def _usable(found: Object) -> Object:
-    """A table without indexes that were being built: they have not all entries."""
+    """Remove the indexes that were still being built from a table, because they are incomplete."""
     if isinstance(found, Table):
         return replace(found, indexes=tuple(index for index in found.indexes if index.state == "public"))
     return found
 
 
 def _invalid_indexes(table: Table) -> Notices:
-    """No query reads such an index. It is a loss only if it rejects duplicates, and no valid one does the same."""
+    """Return the notices for a table's invalid indexes, which no query reads.
+
+    Omitting one is a loss only if it enforces uniqueness and no valid index enforces the same.
+    """
     valid = [(index.columns, index.predicate) for index in table.indexes if index.state == "public" and index.unique]
     notices: Notices = {}
     for index in table.indexes:
@@ -170,15 +173,15 @@ def _invalid_indexes(table: Table) -> Notices:
 
 
 class Planner:
-    """Makes the plan of one restore. Its work may take long, so it runs preemptibly."""
+    """Makes the plan of one restore. Planning may be slow, so it runs preemptibly."""
 
     def __init__(self, catalog: CatalogStore, contents: Contents) -> None:
         self._catalog = catalog
         self._contents = contents
         self._roles: dict[int, int] = {}
-        """The oids that the backup's roles have here."""
+        """Maps the oids of the backup's roles to their oids in this cluster."""
         self._namesakes: dict[int, Role] = {}
-        """The living roles that stand for the backup's, and stay as they are."""
+        """The existing roles that are used, unchanged, for the backup's roles of the same names."""
         self._lost = LostMemberships({}, ())
         self._rows: list[bytes] = []
         self._tables: list[tuple[Table, Table]] = []
@@ -188,10 +191,10 @@ class Planner:
         self._notices: Notices = {}
         self._reg_columns = RegColumns()
         self._named: dict[int, int] = {}
-        """The oids of the objects here that have the names of the backup's."""
+        """Maps the oids of the backup's objects to those of the objects with the same names in this cluster."""
 
     async def plan(self, wanted: Selection) -> Plan:
-        """Plan copies with new oids. Raises QueryError if something is in their way, or there is no such thing."""
+        """Plan copies with new oids. Raises QueryError for a name conflict, or if the backup lacks the object."""
         if not wanted.is_everything:
             self._know_roles()
             database = self._contents.database(wanted.database)
@@ -208,10 +211,10 @@ class Planner:
         return plan.with_notices(self._notices)
 
     def _reg_map(self) -> RegMap:
-        """Map all reg values or none, so that those which were equal stay so."""
+        """Map either all values of the reg types or none, so that equal values stay equal."""
         reasons = [f"{part} depends on them" for part in self._reg_columns.obstacles()]
         if self._reg_columns.types and self._catalog.coordinator.cluster_version < ClusterVersion.V0_7:
-            reasons.append("the cluster's upgrade has not ended")
+            reasons.append("the cluster's upgrade has not finished")
         for reason in reasons:
             self._notices[f"values of regclass and the other reg types keep their old oids: {reason}"] = (
                 Omitted.REG_VALUES
@@ -219,7 +222,7 @@ class Planner:
         return UNCHANGED if reasons else self._reg_columns.map_by(self._named)
 
     async def plan_with_same_oids(self) -> Plan:
-        """Plan all objects as they were, but for their storage numbers."""
+        """Plan to restore all objects unchanged, except for their storage numbers."""
         contents = self._contents
         self._roles = {oid: oid for oid in contents.roles}
         objects: list[tuple[int, Descriptor]] = [(0, role) for role in contents.roles.values()]
@@ -227,7 +230,7 @@ class Planner:
             objects += [(0, database), *((database.id, found) for found in self._lasting(database))]
         await self._create_missing_roles([found for _, found in objects], same_oids=True)
         stored = sorted(_storage_of(found) for _, found in objects if isinstance(found, Table | Sequence))
-        storages = {old: await self._catalog.new_oid() for old in stored}  # the keys stay in their order
+        storages = {old: await self._catalog.new_oid() for old in stored}  # preserves the key order
         for home, found in objects:
             new = Numbers({}).descriptor(without_unknown_roles(found, self._roles))
             if isinstance(found, Table | Sequence):
@@ -236,7 +239,7 @@ class Planner:
         return Plan(tuple(self._rows), tuple(self._tables), self._positions).with_notices(self._notices)
 
     async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: Numbers) -> None:
-        """Add objects of the backup to the plan. `numbers` reads `oids`, which get the new oids of the objects."""
+        """Add objects of the backup to the plan. Their new oids are added to `oids`, which `numbers` reads."""
         await self._create_missing_roles(objects)
         oids |= self._roles
         kept = [self._lost.with_restrictions_kept(without_unknown_roles(one, self._roles), oids) for one in objects]
@@ -262,7 +265,7 @@ class Planner:
     # ---- roles -----------------------------------------------------------------------------------
 
     async def _all_roles(self) -> None:
-        """A role of the backup replaces the living one of its name, and no other."""
+        """Plan all roles. Each replaces the existing role with the same name, and no other role is affected."""
         for role in self._contents.roles.values():
             known = self._catalog.role_named(role.name)
             self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
@@ -271,7 +274,7 @@ class Planner:
         await self._make(0, [*self._contents.roles.values()], self._roles, Numbers(self._roles))
 
     def _know_roles(self) -> None:
-        """A role of the backup means the living one of its name."""
+        """Map each role of the backup to the existing role with the same name."""
         theirs = self._contents.roles
         for role in theirs.values():
             known = self._catalog.role_named(role.name)
@@ -305,15 +308,15 @@ class Planner:
     async def _database(self, database: Database) -> None:
         objects = self._lasting(database)
         known = self._catalog.database_named(database.name)
-        # The databases that every cluster has have fixed oids, which their copies must not get.
+        # The built-in databases have fixed oids, which their copies must not get.
         oids = self._roles | {database.id: await self._catalog.new_oid() if known is None else known.id}
         if known is not None:
             inside = self._catalog.current(database.name)
             if any(True for _ in inside.relations()) or any(True for _ in inside.types()):
                 raise QueryError(
-                    f'database "{database.name}" is there already, and not empty',
+                    f'database "{database.name}" already exists and is not empty',
                     "42P04",
-                    hint=f'Restore it beside that one: --database "{database.name}" --as NEW_NAME',
+                    hint=f'Restore it under another name: --database "{database.name}" --as NEW_NAME',
                 )
             for schema in (found for found in objects if isinstance(found, Schema)):
                 if (living := inside.schema_by_name(schema.name)) is not None:
@@ -331,7 +334,7 @@ class Planner:
         oids = self._roles | copy.lent | {database.id: inside.database.id}
         self._lent_types = lent_types(inside, copy.lent.values())
         for found in copy.made:
-            if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed one may have
+            if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed schema may still have
                 oids[found.id] = await self._catalog.new_oid()
         self._notices |= copy.notices
         made: list[Descriptor] = [
@@ -343,5 +346,7 @@ class Planner:
                 if (namesake := copy.namesake(oid)) is not None:
                     self._named[oid] = namesake
                 elif oid not in oids:
-                    notice = f"values of a reg type may name {described(found)} or a part of it, which is not here"
+                    notice = (
+                        f"values of a reg type may name {described(found)} or a part of it, which does not exist here"
+                    )
                     self._notices[notice] = Omitted.REG_VALUES

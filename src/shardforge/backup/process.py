@@ -1,4 +1,7 @@
-"""The process that makes a backup. It signs an unfinished one, so that others can tell whether it is still at work."""
+"""Identifies the process that makes a backup.
+
+The identity is recorded in an unfinished backup, so that other processes can check whether its maker is still running.
+"""
 
 from __future__ import annotations
 
@@ -13,28 +16,30 @@ from typing import Final
 from shardforge import unpatched
 
 _START_FIELD: Final = 19
-"""The position of `starttime` behind the name in /proc/PID/stat."""
+"""The index of `starttime` among the fields after the command name in /proc/PID/stat."""
 
 _making: set[tuple[str, str]] = set()
 
 
 @dataclass(frozen=True)
 class Process:
-    """A process as backups see it."""
+    """The identity of a process, and its access to the clock and the process table."""
 
     host: str
     pid: int
     wall_us: Callable[[], int]
     birth_of: Callable[[int], str | None] = lambda _pid: None
-    """When the process with an id has started; empty if the system does not tell, and None if none runs."""
+    """Returns the start time of the process with a pid: empty if it is unavailable, None if there is no such
+    process.
+    """
     namespace: str = ""
-    """The boot and the container in which ids have their meaning. Several may share one host name."""
+    """The boot and the pid namespace in which pids are valid. Several may share one host name."""
     making: set[tuple[str, str]] = field(default_factory=set)
-    """The backups that it is making, each as the id of the place and its own."""
+    """The backups that this process is making, as (destination id, backup id)."""
 
 
 def this_process() -> Process:
-    """The process of the operating system."""
+    """Return the identity of the current process."""
     host, pid = socket.gethostname(), os.getpid()
     return Process(host, pid, lambda: unpatched.wall_ns() // 1000, _birth_of, _namespace(), _making)
 

@@ -1,8 +1,8 @@
-"""Bringing a state back into a cluster: everything, one database, or one table beside the living ones.
+"""Restores a backup into a running cluster: everything, one database, or one table.
 
-    catalog of that moment  ->  the cluster plans what it makes  ->  rows, in key order  ->  all of it is seen
+    the backup's catalog  ->  the cluster makes a plan  ->  rows, in key order  ->  everything becomes visible
 
-An interrupted restore goes on where it was when the same one is begun again within an hour.
+An interrupted restore resumes where it stopped if the same restore is started again within an hour.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from shardforge.scheduler.waiting import spawn
 from shardforge.sql.catalog.replication import slots
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
-"""A page of blocks ends when it has reached this size. Each one becomes a file."""
+"""A page of blocks ends when it reaches this size. Each page becomes one file."""
 UNDER_WAY: Final = 3
-"""This many pages are on their way to the cluster."""
+"""The number of pages in flight to the cluster."""
 
 _OUTDATED: Final = ("42704", "3D000", "0A000", "42710")
-"""The errors of `borrowing`, and that of a missing role or a type which somebody has created meanwhile."""
+"""Errors that invalidate the plan: those of `borrowing`, and a role or type that has been created in the meantime."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 EVERYTHING: Final = Selection()
@@ -57,9 +57,9 @@ class Restored(NamedTuple):
     at: int
     """The time of the state, in microseconds since 1970."""
     rows: int
-    """Index entries included."""
+    """Includes index entries."""
     notices: list[str]
-    """The accepted losses are among them."""
+    """Includes the accepted losses."""
 
 
 async def restore(
@@ -71,9 +71,9 @@ async def restore(
     progress: Progress = silent,
     accept: Collection[str] = (),
 ) -> Restored:
-    """Bring back a moment, as `State.find` takes it, so that nothing is seen before all is there.
+    """Restore the state that `State.find` selects. Nothing is visible until the restore is complete.
 
-    Raises: LossError, before any row is sent, for a loss whose kind is not in `accept`.
+    Raises LossError, before any row is sent, for a loss whose kind is not in `accept`.
     """
     state, losses = await State.find(archive, at, within_us), Losses(accept)
     this_moment = f"--to {(_EPOCH + timedelta(microseconds=state.time_us)).isoformat()}"
@@ -92,7 +92,7 @@ async def restore(
     for notice in landing.notices:
         if notice in landing.losses:
             losses.add(landing.losses[notice], notice)
-    if losses.refused and not landing.position:  # the user may remove the cause, so the next attempt plans again
+    if losses.refused and not landing.position:  # the user may fix the cause, so the next attempt must plan again
         await patient(lambda: cluster.cancel_restore(name))
     losses.check("Nothing was restored.")
     total = 0
@@ -101,7 +101,7 @@ async def restore(
     sending: deque[tuple[bytes, asyncio.Task[int]]] = deque()
 
     async def next_taken() -> bytes:
-        """The last key of the oldest page under way, once the cluster has it; as it has all before."""
+        """Wait for the oldest page in flight, and return its last key. All earlier pages are already stored."""
         nonlocal total
         last, task = sending[0]
         total += await task
@@ -122,7 +122,7 @@ async def restore(
         gauge.end()
     except BaseException:  # also Ctrl-C
         if at is None:
-            log.warning("to go on with this restore after a newer backup, add %s", this_moment)
+            log.warning("to resume this restore after a newer backup, add %s", this_moment)
         raise
     finally:
         for _, task in sending:
@@ -137,17 +137,17 @@ async def restore(
 
 
 async def _lost_backups(archive: Archive, state: State) -> list[str]:
-    """A notice for each backup that is newer than a state, and cannot be restored."""
+    """Return a notice for each backup that is newer than the state and cannot be restored."""
     survey, last = await archive.survey(), state.backups[-1].id
     lost = {name: why for name, why in survey.unusable.items() if name > last}
     for name in survey.without_manifest(last):
-        if await archive.folder(name) == survey.folders[name]:  # a listing is no snapshot of one that is being finished
+        if await archive.folder(name) == survey.folders[name]:  # list again, in case the backup was just being finished
             lost.setdefault(name, "it has lost its manifest")
     return [f"the newer backup {name} cannot be restored: {why}" for name, why in lost.items()]
 
 
 async def _lost_slots(state: State) -> list[str]:
-    """A notice for each replication slot. Its consumer might create a new one, and miss the changes in between."""
+    """Return a notice for each replication slot. Its consumer might recreate it and miss the changes in between."""
     found: list[slots.Slot] = []
     async with aclosing(state.rows([(slots.PREFIX, prefix_end(slots.PREFIX))])) as parts:
         async for rows in parts:
@@ -160,11 +160,11 @@ async def _lost_slots(state: State) -> list[str]:
 
 
 def _lacks_worker(error: DatabaseError) -> bool:
-    """Other jobs may hold all workers for hours, and a restore waits for as long."""
+    """Other jobs may occupy all workers for hours, and a restore waits that long."""
     return error.sqlstate == NO_WORKER
 
 
 def _name(archive: Archive, state: State, wanted: Selection) -> str:
-    """A name that is the same for the same restore, so that it is found again, whichever backups have its moment."""
+    """Return a deterministic name for a restore, so it can be resumed even if other backups cover its timestamp."""
     what = (archive.header.place, state.at, wanted)
     return hashlib.sha256(_encode(what)).hexdigest()[:24]

@@ -1,6 +1,7 @@
-"""The record of an unfinished backup, and what it proves about the process that makes it.
+"""Defines the record of an unfinished backup, and infers from it whether the backup's process is running.
 
-The record is no lock. Any number of backups may be made at once, so one whose maker may be alive is only left alone.
+The record is not a lock. Any number of backups may run concurrently, so a backup whose process may be alive is simply
+left alone.
 """
 
 from __future__ import annotations
@@ -18,61 +19,65 @@ from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 
 OTHERS_SECONDS: Final = 7 * 86400
-"""A backup that another machine has not finished is removed after this long."""
+"""The age at which an unfinished backup of another machine is removed."""
 NOBODY: Final = 0
-"""The process of a backup that was given up. Any machine may go on with it."""
+"""The pid recorded for an abandoned backup. Any machine may resume it."""
 
 
 class Started(msgspec.Struct, frozen=True):
-    """The record of a backup that has begun."""
+    """The record of a backup that has started."""
 
     wanted: Wanted
     base: str
-    """The backup that it continues, whose state is that at `wanted.after`; empty: it stands alone."""
+    """The id of the base backup, which provides the state at `wanted.after`. Empty for a full backup."""
     hold: str
-    """The name under which the cluster keeps what it needs."""
+    """The name of the backup's protected timestamp."""
     size_bytes: int
-    """About how much is to be read."""
+    """The approximate amount of data to read."""
     host: str = ""
     process: int = 0
     """The id of the process that makes the backup."""
     timeline: tuple[Segment, ...] = ()
     cluster: str = ""
-    """These two are as in `Backup`."""
+    """`timeline` and `cluster` are as in `Backup`."""
     keep_seconds: float = 0.0
-    """For how long the cluster is to keep every change afterwards, whoever finishes the backup."""
+    """How long the cluster must retain every change afterwards, whichever process finishes the backup."""
     scheduled: bool = False
     """Whether the process is the cluster's controller. The next controller need not wait for it."""
     beside: bool = False
-    """Whether it is a full backup beside the incremental ones of a series."""
+    """Whether this is a full backup that runs concurrently with the incremental backups of a series."""
     claim: int = 0
-    """The number of the claim under which such a backup has begun."""
+    """The number of the claim under which a concurrent full backup started."""
     lineage: Lineage = Lineage()
     key: str = ORIGINAL
     namespace: str = ""
     birth: str = ""
-    """These two tell the process from others with the same host name and id. Release 0.5.0 names neither."""
+    """`namespace` and `birth` distinguish processes with the same host name and pid. Release 0.5.0 records neither."""
     by_command: bool = False
-    """Whether the process makes this one backup, and no series."""
+    """Whether the process makes only this backup, rather than a series."""
 
     def signed(self, own: Process, *, scheduled: bool, by_command: bool) -> Started:
-        """The record for the time in which a process makes the backup."""
+        """Return the record with `own` as the process that makes the backup."""
         named = replace(self, host=own.host, process=own.pid, namespace=own.namespace)
         return replace(named, birth=own.birth_of(own.pid) or "", scheduled=scheduled, by_command=by_command)
 
 
 class Maker(Enum):
-    """What is known of the process that has signed a backup."""
+    """The state of the process that is recorded in an unfinished backup."""
 
     RUNNING = auto()
     UNKNOWN = auto()
     GONE = auto()
     LONG_GONE = auto()
-    """The backup is so old that nobody will come back for it."""
+    """The backup is so old that its process will not resume it."""
 
 
 def maker_of(started: Started, own: Process, *, is_making: bool, controls: str | None) -> Maker:
-    """`is_making`: this process works on the backup. `controls`: the cluster whose controller it is."""
+    """Determine the state of the process that makes a backup.
+
+    `is_making` is whether this process is working on it. `controls` is the cluster that this process is the controller
+    of.
+    """
     is_inherited = started.scheduled and started.cluster == controls
     if started.process == NOBODY or is_inherited:
         maker = Maker.GONE

@@ -1,10 +1,11 @@
-"""The state at a moment: rows in key order, out of a full backup and those that continue it.
+"""Reads the state at a timestamp from a chain of backups, as rows in key order.
 
-Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
-all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
-Only the catalog is read that way. Table rows are sent as blocks (`cutting`).
-A backup may be merged and removed while it is read. Reading then goes on in the merged one, behind the last key.
-A standby reads the `Changes` of one backup in the same way.
+Each backup is a sorted run of versions. The runs are merged block by block, up to the smallest key that all of them
+have been read to. For each key, the newest backup that contains it wins. One or two blocks of each backup are in
+memory. Only the catalog is read this way. Table rows are sent as blocks (see `cutting`).
+
+A backup may be merged and deleted while it is being read. Reading then resumes in the merged backup, after the last
+key. A standby reads the `Changes` of a single backup in the same way.
 """
 
 from __future__ import annotations
@@ -29,24 +30,24 @@ from shardforge.txn.feeds.history import PAIRS_A_TURN
 
 Rows = list[tuple[bytes, bytes]]
 Versions = dict[bytes, bytes | None]
-"""Rows by their keys, in order; None: it is deleted."""
+"""Rows by key, in key order. None marks a deleted row."""
 
 _AHEAD = 4
-"""This many blocks of all backups are read ahead, and at least one of each."""
+"""The total number of blocks to prefetch across all backups. At least one block of each backup is prefetched."""
 
 
 class UnreadableError(StorageError):
-    """A file of a backup could not be read. The fault may be the file's, or that of the whole place."""
+    """A file of a backup could not be read. The cause may be the file, or the whole destination."""
 
     folder = ""
     """The folder of that backup."""
 
 
 class _Reading(ABC):
-    """What some backups say of each key at a moment."""
+    """Reads the value of each key at a timestamp from a list of backups."""
 
     def __init__(self, archive: Archive, backups: Sequence[Backup], after: int, at: Timestamp) -> None:
-        """Keys whose newest version is not later than `after` are left out."""
+        """Keys whose newest version is not later than `after` are skipped."""
         self.backups = backups
         self.at = at
         self._archive = archive
@@ -59,10 +60,10 @@ class _Reading(ABC):
 
     @abstractmethod
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
-        """The backups to read if `last` has the moment; none if it does not serve."""
+        """Return the backups to read if `last` covers the timestamp, or an empty list if `last` is unsuitable."""
 
     async def _find_again(self) -> bool:
-        """After a failed read: turn to the merged backups that have replaced some. Returns whether there are any."""
+        """After a failed read, switch to the merged backups that replaced ours. Returns False if there are none."""
         backups = await self._archive.backups()
         if {backup.folder for backup in self.backups} <= {backup.folder for backup in backups}:
             return False
@@ -77,7 +78,7 @@ class _Reading(ABC):
     async def _lasting[T](
         self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes]]], behind: bytes
     ) -> AsyncGenerator[tuple[T, bytes]]:
-        """The parts that `read` yields behind a key, each with its last key. After a merge it is called again."""
+        """Yield the parts that `read` yields after a key, each with its last key. After a merge, `read` is resumed."""
         while True:
             try:
                 async with aclosing(read(behind)) as parts:
@@ -90,13 +91,13 @@ class _Reading(ABC):
                 return
 
     async def versions(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Versions]:
-        """The keys in these spans, which are in order and apart; only those after `behind`."""
+        """Yield the versions of the keys after `behind` in the spans, which must be sorted and disjoint."""
         async with aclosing(self._lasting(lambda key: _merged(self._runs, _left(spans, key)), behind)) as parts:
             async for part, _ in parts:
                 yield part
 
     def blocks(self, spans: Sequence[Bounds], behind: bytes, page_bytes: int) -> AsyncGenerator[tuple[Blocks, bytes]]:
-        """The rows as pages of about that size, each with its last key. They may have rows outside the spans."""
+        """Yield pages of about `page_bytes`, each with its last key. They may include rows outside the spans."""
 
         async def read(key: bytes) -> AsyncGenerator[tuple[Blocks, bytes]]:
             wanted = [await run.wanted(_left(spans, key)) for run in self._runs]
@@ -110,7 +111,7 @@ class _Reading(ABC):
 
 
 class Changes(_Reading):
-    """The keys that one backup shows as changed after a timestamp, each as it is at a later one."""
+    """The keys that one backup shows as changed after the timestamp `after`, with their values at `at`."""
 
     def __init__(self, archive: Archive, backup: Backup, after: Timestamp, at: Timestamp) -> None:
         super().__init__(archive, [backup], after, at)
@@ -119,7 +120,7 @@ class Changes(_Reading):
         return [last] if tells_changes(last, max(self._after, self.backups[0].after)) else []
 
     async def written(self, span: Bounds) -> AsyncGenerator[Rows]:
-        """Every row that was written in a span, also those that were replaced. After a merge some may come twice."""
+        """Yield every row written in a span, including overwritten ones. After a merge, some may be yielded twice."""
 
         async def read(_: bytes) -> AsyncGenerator[tuple[Rows, bytes]]:
             async with aclosing(self._runs[0].pairs([span], with_replaced=True)) as blocks:
@@ -133,7 +134,7 @@ class Changes(_Reading):
                 yield rows
 
     async def sample(self, spans: Sequence[Bounds]) -> list[bytes]:
-        """The first and the last key of each block that may have keys of the spans. No block is read."""
+        """Return the first and last key of each block that may overlap the spans, without reading any block."""
         while True:
             try:
                 wanted = await self._runs[0].wanted(spans)
@@ -145,15 +146,15 @@ class Changes(_Reading):
 
 
 def tells_changes(backup: Backup, after: int) -> bool:
-    """Whether a backup has every key that has changed since a moment. A full one lacks deletions before `since`."""
+    """Whether a backup has every key that changed after a timestamp. A full one lacks deletions before `since`."""
     return backup.since <= after or 0 < backup.after <= after
 
 
 class State(_Reading):
-    """The state of a cluster at a moment. Made by `find`."""
+    """The state of a cluster at a timestamp. Create it with `find`."""
 
     def __init__(self, archive: Archive, backups: Sequence[Backup], at: Timestamp) -> None:
-        """`backups` are a full one, and those that continue it."""
+        """`backups` is a chain, starting with its full backup."""
         super().__init__(archive, backups, 1, at)
 
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
@@ -161,22 +162,21 @@ class State(_Reading):
 
     @classmethod
     async def find(cls, archive: Archive, at: Timestamp | None, within_us: int = 0) -> State:
-        """The state at a moment, by default the newest backup's; else that of the first backup so soon after it.
+        """Find the state at `at`, or the state of the newest backup if `at` is None.
 
-        Raises: 22023 for a moment that is not there, 28P01 for a missing key, XX001 if all backups are damaged.
+        If no backup covers `at`, the first backup that ends less than `within_us` after it is used. Raises 22023 if
+        there is no such recovery point, 28P01 for a missing key, and XX001 if all backups are corrupt.
         """
         survey = archive.warned(await archive.survey())
         backups, locked = survey.usable, max(survey.locked, default="")
         if locked and (not backups or (at is None and locked > backups[-1].id)):
-            hint = "Add that key." + (
-                " To restore an earlier moment without it, name that with --to." if backups else ""
-            )
+            hint = "Add that key." + (" To restore an earlier time without it, use --to." if backups else "")
             raise QueryError(f"backup {locked} cannot be read: {survey.locked[locked]}", "28P01", hint=hint)
         if not backups:
             unusable = "; ".join(survey.unusable.values())
             if unusable:
-                raise StorageError(f"no backup at that place can be restored: {unusable}", "XX001")
-            raise QueryError("there is no finished backup at that place", "58P01")
+                raise StorageError(f"no backup at that destination can be restored: {unusable}", "XX001")
+            raise QueryError("there is no finished backup at that destination", "58P01")
         if at is None:
             return cls(archive, chain(backups, backups[-1]), backups[-1].until)
         for backup in backups:
@@ -186,7 +186,7 @@ class State(_Reading):
             if at < backup.until < at + within_us:
                 return cls(archive, chain(backups, backup), backup.until)
         moment = shown(timeline_of(backups).time_of(at))
-        raise QueryError(f"the backups do not have the moment {moment}", "22023", hint=_nearest(backups, at))
+        raise QueryError(f"the backups have no recovery point at {moment}", "22023", hint=_nearest(backups, at))
 
     @property
     def time_us(self) -> int:
@@ -195,16 +195,16 @@ class State(_Reading):
 
     @property
     def size_bytes(self) -> int:
-        """How much is stored of it."""
+        """The stored size of the chain."""
         return sum(backup.size for backup in self.backups)
 
     @property
     def passed(self) -> float:
-        """The share of the data for `rows` that has been read."""
+        """The fraction of the data for `rows` that has been read."""
         return sum(run.done_bytes for run in self._runs) / (sum(run.wanted_bytes for run in self._runs) or 1)
 
     async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows]:
-        """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
+        """Yield the (key, value) of the rows after `behind` in the spans, which must be sorted and disjoint."""
         async with aclosing(self.versions(spans, behind)) as parts:
             async for part in parts:
                 yield [(key, value) for key, value in part.items() if value is not None]
@@ -215,11 +215,11 @@ def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
 
 
 async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[tuple[Versions, bytes]]:
-    """What the newest of some backups says of each key in the spans, in parts, each with its last key."""
+    """Merge the runs so that the newest backup wins for each key. Yields batches, each with its last key."""
     fronts = [_Front(run.read(spans)) for run in runs]
     try:
         while True:
-            # All must have ended before a reader is closed.
+            # Wait for all reads to finish before any reader is closed.
             for failure in await asyncio.gather(*(front.fill() for front in fronts), return_exceptions=True):
                 if failure is not None:
                     raise failure
@@ -234,14 +234,14 @@ async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerat
                     every.update(part)
                 merged = dict(sorted(every.items()))
             yield merged, min(known)
-            await yield_now()  # it may run in a node, beside its clients
+            await yield_now()  # this may run on a node that is serving clients
     finally:
         for front in fronts:
             await front.reader.aclose()
 
 
 class _Front:
-    """The rows of one backup's block that were read and not handed out. Later blocks have later keys."""
+    """The rows of one backup's current block that have not been consumed. Later blocks have greater keys."""
 
     def __init__(self, reader: AsyncGenerator[Versions]) -> None:
         self.reader = reader
@@ -250,18 +250,18 @@ class _Front:
         self._at = 0
 
     async def fill(self) -> None:
-        """Have rows at hand, if any are left."""
+        """Buffer more rows if all buffered ones have been consumed."""
         if self._at == len(self._keys):
             self._rows = await anext(self.reader, {})
             self._keys, self._at = list(self._rows), 0
 
     @property
     def last(self) -> bytes:
-        """The last key at hand; b"": there is none."""
+        """The last buffered key, or b"" if there is none."""
         return self._keys[-1] if self._keys else b""
 
     def take(self, upto: bytes) -> Versions:
-        """Hand out the rows up to a key."""
+        """Consume and return the rows up to and including a key."""
         start, end = self._at, bisect_right(self._keys, upto, self._at)
         self._at = end
         if start == 0 and end == len(self._keys):
@@ -271,17 +271,17 @@ class _Front:
 
 
 class _Run:
-    """One backup's part in a state."""
+    """Reads one backup of a chain as a sorted run."""
 
     def __init__(self, archive: Archive, backup: Backup, after: int, at: Timestamp, ahead: int) -> None:
-        """`ahead` is the number of blocks that are read before they are needed."""
+        """`ahead` is the number of blocks to prefetch."""
         self._archive = archive
         self._backup = backup
         self._after = after
         self._at = at
         self._ahead = ahead
         self.wanted_bytes = self.done_bytes = 0
-        """The bytes that the last read wanted, and those that it has done."""
+        """The bytes that the latest read needs, and the bytes that it has read so far."""
         self._indexes: dict[str, Sequence[Block]] = {}
 
     @contextmanager
@@ -294,7 +294,10 @@ class _Run:
             raise named from error
 
     async def _indexes_from(self, start: bytes) -> list[tuple[str, Sequence[Block]]]:
-        """The files that may have versions from `start` on, with their blocks. The catalog is in the last ones."""
+        """Return the files that may have versions from `start` on, with their blocks.
+
+        The catalog is in the last files.
+        """
         found = []
         for file in reversed(self._backup.files):
             name = f"{self._backup.id}/{file.name}"
@@ -307,7 +310,10 @@ class _Run:
         return found[::-1]
 
     async def wanted(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> list[tuple[str, Block]]:
-        """The blocks that may have keys of the spans as they are at the moment, or at any time; each with its file."""
+        """Return (file, block) for each block that may have a version in the spans that is visible at the timestamp.
+
+        With `with_replaced`, blocks that have only other versions are included too.
+        """
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
@@ -325,7 +331,7 @@ class _Run:
     async def _fetched[T](
         self, wanted: Sequence[tuple[str, Block]], fetch: Callable[[str, Block], Awaitable[T]]
     ) -> AsyncGenerator[tuple[Block, T]]:
-        """Yield each block with its contents, while the next ones are fetched."""
+        """Yield each block with its contents, prefetching the next ones."""
         coming: list[asyncio.Future[T]] = []
         try:
             for position in range(len(wanted)):
@@ -341,20 +347,20 @@ class _Run:
                 task.cancel()
 
     async def packed(self, wanted: Sequence[tuple[str, Block]]) -> Source:
-        """Yield some blocks as they are compressed."""
+        """Yield blocks without decompressing them."""
         async with aclosing(self._fetched(wanted, self._archive.packed)) as blocks:
             async for found in blocks:
                 yield found
 
     async def pairs(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> AsyncGenerator[Pairs]:
-        """Yield the versions of the blocks that `wanted` names."""
+        """Yield the versions in the blocks that `wanted` selects."""
         wanted = await self.wanted(spans, with_replaced=with_replaced)
         async with aclosing(self._fetched(wanted, self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
                 yield pairs
 
     async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions]:
-        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
+        """Yield the newest versions of each block's keys in the spans. None marks a deleted row."""
         done = b""
         async with aclosing(self.pairs(spans)) as blocks:
             async for pairs in blocks:
@@ -366,13 +372,14 @@ class _Run:
                         if rows := _inside(rows, spans):
                             yield rows
                     else:
-                        await yield_now()  # of a full backup, a standby may want hardly anything
+                        await yield_now()  # a standby may skip almost all of a full backup
 
 
 def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:
-    """Whether a block has only versions of one key, and not the one of that time. `before` is the version before it.
+    """Whether a block has only versions of one key, none of which is the version visible at `at`.
 
-    A row that was written a million times would else make one page of all its versions.
+    `before` is the last engine key before the block. Without this check, a row that was written a million times would
+    produce a single page with all its versions.
     """
     key = mvcc.key_of(block.last)
     is_decided = mvcc.key_of(before) == key and mvcc.seen_by(before, at)
@@ -380,7 +387,7 @@ def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:
 
 
 def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:
-    """The rows whose keys are in the spans."""
+    """Return the rows whose keys are in the spans."""
     keys = list(rows)
     at = bisect_right(spans, (keys[0], b"\xff" * 16)) - 1
     if at >= 0 and keys[-1] < spans[at][1]:
@@ -395,11 +402,11 @@ def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:
 
 
 async def moment_of(archive: Archive, at: datetime | None) -> tuple[Timestamp | None, int]:
-    """A time as `State.find` takes it: a whole second also means a backup that was made in it."""
+    """Convert a time into the arguments of `State.find`. A whole second also matches a backup made within it."""
     if at is None:
         return None, 0
     backups, time_us = await archive.backups(), round(at.timestamp() * 1_000_000)
-    if any(backup.until == time_us for backup in backups):  # a program has taken it from a manifest
+    if any(backup.until == time_us for backup in backups):  # a program took the value from a manifest
         return Timestamp(time_us), 0
     timeline = timeline_of(backups)
     timestamp = timeline.timestamp_at(time_us)
@@ -407,7 +414,7 @@ async def moment_of(archive: Archive, at: datetime | None) -> tuple[Timestamp | 
 
 
 def shown(time_us: int) -> str:
-    """A time as people write it, to the second, in the time zone of this machine."""
+    """Format a time to the second, in this machine's time zone."""
     return datetime.fromtimestamp(time_us // 1_000_000).astimezone().isoformat(" ")
 
 
@@ -417,5 +424,5 @@ def _nearest(backups: Sequence[Backup], at: Timestamp) -> str:
     after = [timeline.time_of(first) for first, _ in moments(backups) if first >= at]
     found = [f"the last before it is {shown(before[-1])}"] if before else []
     found += [f"the first after it is {shown(after[0])}"] if after else []
-    later = "" if after else " Under a schedule, `shardforge backup create` makes the latest moments restorable."
+    later = "" if after else " Under a schedule, `shardforge backup create` makes the latest changes restorable."
     return f"{' and '.join(found).capitalize()}.{later}"

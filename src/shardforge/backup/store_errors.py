@@ -1,8 +1,8 @@
-"""Turns the errors of a folder or an object store into StorageError, without credentials.
+"""Converts the errors of a folder or an object store into StorageError, with credentials removed.
 
-42501 says that one object cannot be read or changed, so the others may still be used. HTTP's status does not tell
-that apart from a failure of the whole store: S3 answers 403 for an archived object and for a wrong signature alike,
-and Azure answers 409 for an archived one. So each provider's own error code decides.
+SQLSTATE 42501 means that one object cannot be read or changed, so the others may still be usable. The HTTP status does
+not distinguish this from a failure of the whole store: S3 returns 403 both for an archived object and for a wrong
+signature, and Azure returns 409 for an archived object. So each provider's own error code is used.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _GOOGLE_CODES: Final = {
     " UserProjectAccountProblem",
 }
 _AZURE_CODES: Final = {
-    # Of a deletion, obstore passes on only the status.
+    # For a deletion, obstore reports only the HTTP status.
     _DENIED: "403 409 BlobArchived BlobBeingRehydrated BlobImmutableDueToLegalHold BlobImmutableDueToPolicy",
     _FAILED: "AccountIsDisabled AuthenticationFailed AuthorizationFailure AuthorizationSourceIPMismatch",
 }
@@ -50,7 +50,7 @@ _LIMITED_STORE: Final = (
 _ANSWER: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
 """obstore's exceptions have no field for the provider's code. Their message quotes its XML."""
 _DELETION: Final = re.compile(r"\(code: ([\w.]+)\)")
-"""The code of a deletion that failed inside a successful answer to a batch."""
+"""Matches the code of a failed deletion within a successful batch response."""
 _URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
 _SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
 _SECRET_LENGTH_MIN: Final = 6
@@ -59,7 +59,7 @@ _SECRET_LENGTH_MIN: Final = 6
 
 @contextmanager
 def failures(doing: str, provider: str) -> Iterator[None]:
-    """Raise StorageError for whatever goes wrong. obstore's panics are not even an `Exception`."""
+    """Convert any failure into StorageError. This includes obstore's panics, which are not an `Exception`."""
     try:
         yield
     except QueryError, KeyboardInterrupt, SystemExit:
@@ -73,7 +73,7 @@ def _credentials() -> dict[str, str]:
 
 
 def without_credentials(text: str) -> str:
-    """An error's text without the passwords and queries of its URLs, and without the secrets of the environment."""
+    """Remove URL passwords, URL query strings and the environment's secrets from an error's text."""
     for value in map(str.strip, _credentials().values()):
         if len(value) >= _SECRET_LENGTH_MIN:
             text = text.replace(value, "...")
@@ -86,7 +86,7 @@ def _failure(doing: str, provider: str, error: BaseException) -> StorageError:
     text = str(error).partition("\n\nDebug source")[0].strip()
     answer = _ANSWER.search(text)
     code = found[1] if (found := answer or _DELETION.search(text)) else ""
-    # The rest of a store's answer may repeat the request, with its credentials.
+    # The rest of the response may echo the request, including its credentials.
     reason = ": ".join(filter(None, answer.groups())) if answer else " ".join(text.split())
     by_type = _DENIED if isinstance(error, PermissionDeniedError | PermissionError) else _FAILED
     sqlstate = _SQLSTATES.get((provider, code), by_type)
@@ -98,6 +98,6 @@ def _hint(provider: str, code: str, error: BaseException) -> str:
         return "Rename or remove the object with that name."
     if provider == "AWS" and code in _NOT_UNDERSTOOD:
         return _LIMITED_STORE
-    # A key in JSON may end with a line end.
+    # A key in JSON may legitimately end with a newline.
     padded = [name for name, value in _credentials().items() if value != value.strip() and "{" not in value]
-    return f"{padded[0]} begins or ends with a space or a line end." if padded else ""
+    return f"{padded[0]} begins or ends with a space or a newline." if padded else ""

@@ -1,7 +1,9 @@
-"""The objects that restored tables use: types, functions, collations, sequences, and the relations of their queries.
+"""Resolves the dependencies of restored tables: types, functions, collations, sequences and queried relations.
 
-A living object of the same name is *lent* to the tables if it means the same as it did in the backup. Otherwise the
-backup's is restored beside it. Only a relation cannot be restored that way, and an extension.
+A *namesake* is an existing (*living*) object with the same name and kind as one in the backup. If it still has the same
+meaning, it is *lent* to the restored tables, which means that they use it. Otherwise the backup's object is restored
+alongside it. Only relations and extensions cannot be restored that way.
+
 PURE.
 """
 
@@ -46,11 +48,11 @@ from shardforge.sql.stored.references import Kind, MissingError, Reference, refe
 
 _SYSTEM_DOMAINS: Final = frozenset(domain.id for domain in INFORMATION_DOMAINS)
 _NO_NAMESAKE: Final = -4
-"""Stands for a missing object in a comparison. No type has this oid, nor one of the three after it."""
+"""The placeholder for a missing object in a comparison. No type has this oid or one of the next three."""
 _OF_ROUTINE: Final = (
     "kind language source library parameters result_type result_domain returns_set strict volatility settings aggregate"
 ).split()
-"""The fields that decide what a routine returns."""
+"""The fields that determine what a routine returns."""
 _WITHOUT_MEANING: Final = frozenset({"id", "schema_id", "owner", "version", "comment"})
 
 
@@ -60,7 +62,7 @@ def is_built_in(oid: int) -> bool:
 
 
 class Surroundings:
-    """Decides what stands for each object that the restored ones use. All oids are those of the backup."""
+    """Decides which object satisfies each reference of the restored objects. All oids are those of the backup."""
 
     def __init__(
         self,
@@ -70,7 +72,7 @@ class Surroundings:
         own: Collection[int],
         renamed: Collection[int],
     ) -> None:
-        """`holders` has the backup's object for each oid. Those of `own` are restored, some of them `renamed`."""
+        """`holders` maps each oid to its object in the backup. The oids in `own` are restored, some as `renamed`."""
         self._inside = inside
         self._names = names
         self._holders = holders
@@ -79,11 +81,11 @@ class Surroundings:
         self._restorable: dict[int, bool] = {}
         self._lendable: dict[int, bool] = {}
         self.made: dict[int, Object] = {}
-        """The objects that are restored for the tables, under the names that they get."""
+        """The dependencies that are restored with the tables, under their new names."""
         self.lent: dict[int, int] = {}
-        """The living oids of the objects that are lent."""
+        """Maps the oids of lent objects to their oids in the target database."""
         self.namesakes: dict[int, int] = {}
-        """The living oids of the objects that stored queries name."""
+        """Maps the oids of the objects that stored queries refer to by name to their oids in the target database."""
         self.notices: Notices = {}
 
     def has(self, reference: Reference) -> bool:
@@ -105,20 +107,20 @@ class Surroundings:
         if self.namesake(oid) is not None:
             return self._answers_to_its_name(oid)
         if isinstance(found, Schema) or (isinstance(found, Routine) and (found.operators or found.casts)):
-            return False  # the query may call the function by an operator, which is not restored
+            return False  # the query may call the function through an operator, which is not restored
         return self._names.is_free(self._as_living(found), found.name) and self._can_restore(oid)
 
     def describe(self, oid: int) -> str:
-        """An object that is missing, as a message names it."""
+        """Describe a missing object for use in a message."""
         if oid in EXTENSION_OIDS:
             return f'extension "{extension_of(oid)}"'
         found = self._holders.get(oid)
         if isinstance(found, Table | View) and oid == found.type_oid:
             return f'the row type of "{found.name}" as it was then'
-        return "an object that was gone already" if found is None else f"{described(found)} as it was then"
+        return "an object that had already been dropped" if found is None else f"{described(found)} as it was then"
 
     def provide(self, user: Object) -> None:
-        """Lend or restore all that an object uses. Raises: MissingError for a reference that it cannot keep."""
+        """Lend or restore everything that an object uses. Raises MissingError for an unsatisfiable reference."""
         for reference in references(user):
             kind, oid = reference
             if oid in self._own:
@@ -145,21 +147,23 @@ class Surroundings:
         if new.name == old.name:
             self.notices[f"{described(old)} is restored too"] = None
         else:
-            self.notices[f'{described(old)} has changed: the table\'s is restored as "{new.name}"'] = Omitted.NAMES
+            self.notices[f'{described(old)} has changed: the backup\'s version is restored as "{new.name}"'] = (
+                Omitted.NAMES
+            )
         self.made[old.id] = new
         self.provide(new)
 
     def _can_restore(self, oid: int) -> bool:
         if oid not in self._restorable:
             found = self._holders[oid]
-            self._restorable[oid] = not isinstance(found, Table | View | Extension)  # in case it needs itself
+            self._restorable[oid] = not isinstance(found, Table | View | Extension)  # breaks dependency cycles
             self._restorable[oid] = self._restorable[oid] and all(map(self.has, references(_alone(found))))
         return self._restorable[oid]
 
-    # ---- comparing with living objects -----------------------------------------------------------
+    # ---- comparing with existing objects ---------------------------------------------------------
 
     def _can_lend(self, oid: int) -> bool:
-        """Whether a living object is the same, and so is all that it is made of."""
+        """Whether an object and everything that it is composed of have equivalent namesakes."""
         if oid not in self._lendable:
             seen, waiting = {oid}, [oid]
             while waiting and self._is_same(waiting[-1]):
@@ -170,7 +174,7 @@ class Surroundings:
         return self._lendable[oid]
 
     def _below(self, oid: int) -> set[int]:
-        """The backup's objects that give one its meaning."""
+        """Return the oids of the backup's objects that an object's meaning depends on."""
         found = self._holders[oid]
         if not isinstance(found, Table | View):
             used = {other for kind, other in references(_alone(found)) if kind is Kind.USE}
@@ -181,7 +185,7 @@ class Surroundings:
         return {other for other in used if other in self._holders and not is_built_in(other)}
 
     def _is_same(self, oid: int) -> bool:
-        """Whether a living object has the name of one, and takes all its values or gives the same results."""
+        """Whether an object has a namesake that accepts all its values or returns the same results."""
         found = self._holders[oid]
         if oid in self._own or self.namesake(oid) is None:
             return False
@@ -196,19 +200,21 @@ class Surroundings:
         return _is_alike(old, known)
 
     def _as_written_in(self, known: Domain | Routine, text: str, place: Place) -> str:
-        """The living object's expression that means the same. Another author or release may have written it."""
+        """Return the existing object's equivalent expression, which another author or release may have spelled
+        differently.
+        """
         env = BindEnvironment(self._inside, ())
         return next((one for one in sorted(expressions_of(known)) if are_alike(env, place, text, one)), text)
 
     def _has_same_numbers(self, old: RowType, known: RowType) -> bool:
-        """Whether the expressions that know a type's fields by their numbers would find them in a living one."""
+        """Whether the expressions that refer to a type's fields by number would also work with the existing type."""
         if [one.id for one in fields_of(old)] == [one.id for one in fields_of(known)]:
             return True
         expressions = (unpacked(text) for user in self._holders.values() for text in all_expressions_of(user))
         return all(row.oid != old.id for stored in expressions if stored for row in stored.bindings.rows)
 
     def _answers_to_its_name(self, oid: int) -> bool:
-        """Whether a stored query works with the living object that has the name of one."""
+        """Whether a stored query works with the namesake of an object."""
         found = self._holders[oid]
         if isinstance(found, Routine):
             routine = self._as_living(found)
@@ -219,14 +225,14 @@ class Surroundings:
             assert isinstance(known, Table | View), "it has a namesake"
             wanted, there = fields_of(self._as_living(found)), fields_of(known)
             return [_column(one) for one in wanted] == [_column(one) for one in there[: len(wanted)]]
-        if isinstance(found, CompositeType):  # bindings know its attributes by their numbers
+        if isinstance(found, CompositeType):  # bindings refer to its attributes by number
             known = self._names.living(found, found.name)
             assert isinstance(known, CompositeType), "it has a namesake"
             return self._can_lend(oid) and [one.id for one in found.columns] == [one.id for one in known.columns]
         return self._can_lend(oid)
 
     def namesake(self, oid: int) -> int | None:
-        """The oid of the living object with the name and the kind of one."""
+        """Return the oid of the existing object with the same name and kind, if any."""
         found = self._holders[oid]
         if isinstance(found, Schema):
             schema = self._names.schema(oid)
@@ -250,7 +256,7 @@ class Surroundings:
         return None
 
     def _as_living[S: Struct](self, found: S) -> S:
-        """An object or a part of one, with the oids of the namesakes of what it uses."""
+        """Return an object, or a part of one, with its references rewritten to the oids of their namesakes."""
 
         def new_oid(reference: Reference) -> int:
             kind, oid = reference
@@ -258,7 +264,7 @@ class Surroundings:
             if not is_used or oid not in self._holders or is_built_in(oid):
                 return oid
             if isinstance(self._holders[oid], Routine) and not isinstance(found, InSchema):
-                return oid  # a parameter's default is no part of a signature, and may call its own routine
+                return oid  # a parameter's default is not part of the signature, and may call its own routine
             return self.namesake(oid) or _NO_NAMESAKE
 
         return rewritten(found, new_oid)[0]
@@ -269,7 +275,7 @@ def _lacks_namesake(living: Object) -> bool:
 
 
 def _alone(found: Object) -> Object:
-    """An object without what would change the living database's other objects or statements."""
+    """Return an object without the parts that would affect other objects or statements in the target database."""
     if isinstance(found, Routine):
         return replace(found, operators=(), casts=())
     if isinstance(found, OperatorFamily):
@@ -280,7 +286,7 @@ def _alone(found: Object) -> Object:
 
 
 def _is_alike(old: InSchema, known: object) -> bool:
-    """Whether a living object can stand for an old one of its kind, which has living oids."""
+    """Whether an existing object can substitute for `old`, whose references are already mapped to existing oids."""
     if isinstance(old, Enum) and isinstance(known, Enum):
         return {(one.name, one.order) for one in old.labels} <= {(one.name, one.order) for one in known.labels}
     if isinstance(old, OperatorFamily) and isinstance(known, OperatorFamily):
@@ -298,12 +304,12 @@ def _is_alike(old: InSchema, known: object) -> bool:
 
 
 def _members(family: OperatorFamily) -> tuple[FamilyMember, ...]:
-    """The members of a family but for the operators of users, which are not restored."""
+    """Return the members of a family, except for user-defined operators, which are not restored."""
     return tuple(one for one in family.members if one.kind == "function" or 0 < one.target < FIRST_USER_OID)
 
 
 def meaning_of(found: Domain | RowType) -> list[object]:
-    """The parts of a type's definition that decide which stored values are its own, and what they mean."""
+    """Return the parts of a type's definition that determine which stored values are valid, and what they mean."""
     if isinstance(found, Domain):
         checks = sorted({check.expression for check in found.checks})
         return [found.type_oid, found.typmod, found.parent, found.not_null, found.collation, checks]

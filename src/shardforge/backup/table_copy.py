@@ -1,7 +1,8 @@
-"""A table of a backup as a copy that shares nothing with a living table.
+"""Plans the restore of one table as a copy that shares nothing with any existing table.
 
-The copy is a *family*: the table, its partitions or the tables that inherit from it, and their sequences and
-statistics. Links inside the family stay. Each link to another object is cut, and a notice tells of it.
+The copy is a *family*: the table, its partitions or inheritance children, and their sequences and statistics. Links
+within the family are kept. Every link to another object is cut, and reported in a notice.
+
 PURE.
 """
 
@@ -39,26 +40,27 @@ Member = Table | SequenceDescriptor | ExtendedStatistics
 
 
 class TableCopy(NamedTuple):
-    """The objects that the restore of a table makes. They have their new names, and still the backup's oids."""
+    """The objects that the restore of a table creates. They have their new names, but still the backup's oids."""
 
     made: list[Object]
     lent: dict[int, int]
     namesakes: dict[int, int]
     namesake: Callable[[int], int | None]
-    """These three are as in `Surroundings`."""
+    """`lent`, `namesakes` and `namesake` are as in `Surroundings`."""
     notices: Notices
 
 
 def table_copy(objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> TableCopy:
-    """Plan the restore of one of a database's `objects` into a living database. An empty `name` keeps the table's.
+    """Plan the restore of one table from a database's `objects` into an existing database.
 
-    Raises: QueryError 42P01 if there is no such table, 42P07 if the name is taken, 42704 if the table cannot be there.
+    An empty `name` keeps the table's name. Raises QueryError 42P01 if there is no such table, 42P07 if the name is
+    taken, and 42704 if a required dependency is unavailable.
     """
     return _Family(objects, inside, wanted, name).copy()
 
 
 class _Family:
-    """A table of a backup, with all that comes with it."""
+    """A table of a backup, with the objects that are restored along with it."""
 
     def __init__(self, objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> None:
         self._objects = objects
@@ -70,7 +72,7 @@ class _Family:
         self._name = cut(unquoted(name)) or root.name
         if not self._names.is_free(root, self._name):
             hint = f"Give it another name: --as {self._name}_restored"
-            raise QueryError(f'relation "{self._name}" is there already', "42P07", hint=hint)
+            raise QueryError(f'relation "{self._name}" already exists', "42P07", hint=hint)
         self._tables = self._with_descendants()
         self._members: list[Member] = [*self._tables.values(), *self._belongings()]
         self._new_names = {one.id: self._names.take(one, self._wanted_name(one)) for one in self._members}
@@ -79,7 +81,7 @@ class _Family:
         self._around = Surroundings(inside, self._names, self._holders, self._own, renamed)
 
     def copy(self) -> TableCopy:
-        """The plan. Raises: QueryError 42704."""
+        """Return the plan. Raises QueryError 42704."""
         around, made = self._around, []
         try:
             for member in self._members:
@@ -93,7 +95,7 @@ class _Family:
         notices = self._notices | around.notices | dict.fromkeys(self._left_behind())
         return TableCopy([*around.made.values(), *made], around.lent, around.namesakes, around.namesake, notices)
 
-    # ---- who belongs to it -----------------------------------------------------------------------
+    # ---- members of the family -------------------------------------------------------------------
 
     def _table_named(self, wanted: str) -> Table:
         tables = (found for found in self._objects if isinstance(found, Table) and found.schema_id in self._schemas)
@@ -101,10 +103,10 @@ class _Family:
         for reading in readings(wanted):
             if reading in by_name:
                 return by_name[reading]
-        raise QueryError(f'the backup has no table "{wanted}" at that moment', "42P01")
+        raise QueryError(f'the backup has no table "{wanted}" at that time', "42P01")
 
     def _with_descendants(self) -> dict[int, Table]:
-        """The tables whose rows a query of the table shows."""
+        """Return the table and its descendants, which are the tables whose rows a query of it returns."""
         found: dict[int, Table] = {}
         waiting: list[Object] = [self._root]
         for table in waiting:
@@ -121,8 +123,9 @@ class _Family:
             if isinstance(found, SequenceDescriptor | ExtendedStatistics) and self._is_linked(found):
                 yield found
             elif isinstance(found, SequenceDescriptor) and found.id in drawn:
-                # Under its old name a table takes its old place, and must not repeat the numbers of other tables.
-                # A copy beside it must not use up theirs.
+                # A table restored under its old name replaces the original, so it keeps sharing the sequence to avoid
+                # repeating values of other tables. A renamed copy gets its own sequence, so that it does not use up
+                # their values.
                 table, column = drawn[found.id]
                 yield replace(found, schema_id=table.schema_id, owned_by=(table.id, column.id), identity=False)
 
@@ -130,7 +133,7 @@ class _Family:
         return any(kind is Kind.LINK and oid in self._tables for kind, oid in references(found))
 
     def _drawn_from(self) -> dict[int, tuple[Table, Column]]:
-        """The first column that uses an object, by the object's oid."""
+        """Map the oid of each object that a column uses to the first such column."""
         found: dict[int, tuple[Table, Column]] = {}
         for table in self._tables.values():
             for column in table.columns:
@@ -140,7 +143,7 @@ class _Family:
         return found
 
     def _wanted_name(self, member: Member) -> str:
-        """The tables below a copy are named after it."""
+        """Descendants of a renamed copy are named after it."""
         old = self._root.name
         if not isinstance(member, Table) or self._name == old:
             return member.name
@@ -163,19 +166,19 @@ class _Family:
         """Raises: MissingError."""
         new, omissions = pruned(replace(old, triggers=(), rules=(), policies=()), self._around.has)
         self._notices.update(notice for omission in omissions for notice in self._told(old, omission))
-        # Triggers and rules would write to living tables, which their texts name.
+        # Triggers and rules would write to the existing tables that their definitions name.
         triggers = (one for one in old.triggers if one.parent not in self._own)
         self._notices |= {f'trigger "{one.name}" is left out': Omitted.TRIGGERS for one in triggers}
         self._notices |= {f'rule "{one.name}" is left out': Omitted.RULES for one in old.rules}
         name = self._new_names[old.id]
         if name != old.name and old is not self._root:
-            self._notices[f'{described(old)} comes with it, as "{name}"'] = None
+            self._notices[f'{described(old)} is restored too, as "{name}"'] = None
         new = self._with_free_names(old, replace(new, name=name, policies=self._policies(old)))
         query = None if new.query is None else replace(new.query, name=name)
         return replace(new, query=query, populated=new.populated or query is None, inheritance=self._inheritance(new))
 
     def _told(self, table: Table, omission: Omission) -> Iterator[tuple[str, Omitted]]:
-        """The notice for what a table has lost. A link that only mirrors another one has none."""
+        """Yield the notice for a part that a table has lost. A link that only mirrors another one has no notice."""
         holder, field, value, cause = omission
         needs = f"it needs {self._around.describe(cause.oid)}"
         if isinstance(value, ForeignKey | Index) and value.parent in self._own:
@@ -192,20 +195,20 @@ class _Family:
         elif isinstance(holder, Column):
             yield f'the default of column "{holder.name}" is left out: {needs}', Omitted.DEFAULTS
         elif field == "query":
-            yield f"{described(table)} comes as a plain table: {needs}", Omitted.QUERIES
+            yield f"{described(table)} is restored as a plain table: {needs}", Omitted.QUERIES
         elif field == "bound":
             parent = described(self._holders[cause.oid])
-            remedy = "ATTACH PARTITION makes it one again"
-            yield f"{described(table)} is no partition of {parent} any more: {remedy}", Omitted.PARENTS
+            remedy = "use ATTACH PARTITION to attach it again"
+            yield f"{described(table)} is no longer a partition of {parent}: {remedy}", Omitted.PARENTS
         elif field == "parents":
             parent = described(self._holders[cause.oid])
-            remedy = "INHERIT makes it do so again"
-            yield f"{described(table)} does not inherit from {parent} any more: {remedy}", Omitted.PARENTS
+            remedy = "use INHERIT to add the parent again"
+            yield f"{described(table)} no longer inherits from {parent}: {remedy}", Omitted.PARENTS
         elif cause.kind is not Kind.LINK:
             yield f'"{field}" of {described(table)} is left out: {needs}', Omitted.PARTS
 
     def _with_free_names(self, old: Table, new: Table) -> Table:
-        """The copy with names for its indexes that no living relation has. Comments follow their constraints."""
+        """Give the copy's indexes names that no existing relation has. Constraint comments follow the renaming."""
         names = {index.name: self._names.take(new, index.name) for index in new.indexes if index.name}
         gone = old.constraint_names() - new.constraint_names()
         return replace(
@@ -215,7 +218,7 @@ class _Family:
         )
 
     def _inheritance(self, table: Table) -> Inheritance | None:
-        """A table's place among the parents that it still has. What none of them gives it is its own."""
+        """Recompute a table's inheritance from its remaining parents. Whatever none of them provides becomes local."""
         place = table.inheritance or Inheritance()
         if not place.parents and not place.children:
             return None
@@ -229,7 +232,7 @@ class _Family:
         )
 
     def _policies(self, table: Table) -> tuple[Policy, ...]:
-        """The policies that the copy can have. They never show a row that all policies together have hidden."""
+        """Return the policies that the copy can keep. They never expose a row that the original policies hid."""
         kept = []
         for policy in table.policies:
             try:
@@ -238,15 +241,17 @@ class _Family:
                 needed = self._around.describe(error.reference.oid)
                 self._notices[f'policy "{policy.name}" is left out: it needs {needed}'] = Omitted.POLICIES
                 if not policy.permissive:
-                    notice = f"all policies of {described(table)} are left out: that one restricts them"
+                    notice = (
+                        f"all policies of {described(table)} are left out: a restrictive policy could not be restored"
+                    )
                     self._notices[notice] = Omitted.POLICIES
                     return ()
         return tuple(kept)
 
     def _query(self, query: View | None) -> View | None:
-        """The query of a policy over the copies. In a query without bindings, their old names stay as aliases.
+        """Rewrite a policy's query to use the copies. A query without bindings keeps the old names as aliases.
 
-        Raises: MissingError.
+        Raises MissingError.
         """
         if query is None:
             return None
@@ -270,7 +275,7 @@ class _Family:
         return replace(query, query=deparse_statement(tree), former_names=tuple(sorted(aliases)))
 
     def _left_behind(self) -> Iterator[str]:
-        """The notices for the backup's other objects that have named a table of the family."""
+        """Yield notices for the backup's other objects that referred to a table of the family."""
         for found in self._objects:
             if found.id in self._own or found.id in self._around.made:
                 continue

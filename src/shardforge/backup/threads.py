@@ -1,6 +1,7 @@
-"""The threads that wait for a place. A place may hang for minutes, or for ever, and a call to it cannot be stopped.
+"""Provides the threads that do blocking I/O on a backup destination.
 
-So these are not asyncio's threads. Those are few and serve other work too, and a process joins them before it ends.
+A call to a destination may hang for minutes or forever, and cannot be interrupted. So asyncio's default executor is not
+used: it has few threads, serves other work too, and is joined when the process exits.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ from shardforge.storage.side_files import DaemonPool
 
 THREADS_MAX: Final = 32
 EXIT_SECONDS: Final = 2.0
-"""A process waits so long for the calls under way. One that returned amid the interpreter's end could abort it."""
+"""How long an exiting process waits for calls in progress.
+
+A call that returns during interpreter shutdown could abort the process.
+"""
 
 
 _threads = DaemonPool("place", THREADS_MAX)
@@ -22,5 +26,5 @@ atexit.register(_threads.linger, EXIT_SECONDS)
 
 
 async def on_place_thread[T](call: Callable[[], T]) -> T:
-    """The result of a call that touches a place. It goes on when the caller is cancelled."""
+    """Run a blocking call on one of these threads. The call keeps running if the caller is cancelled."""
     return await asyncio.wrap_future(_threads.submit(call))

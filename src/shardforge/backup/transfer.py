@@ -1,4 +1,4 @@
-"""Pages and lists of rows that are longer than a message may be travel in parts: one row may have hundreds of MB."""
+"""Transfers pages and row lists in parts when they exceed the message size. One row can be hundreds of MB."""
 
 from __future__ import annotations
 
@@ -12,33 +12,36 @@ from shardforge.txn.feeds.history import Wanted
 
 PART_BYTES: Final = limits.declare(__name__, "PART_BYTES", 8 << 20, small=200)
 LISTS_MAX: Final = 16
-"""This many lists may be under way; an older one was given up."""
+"""The maximum number of partly received lists. Older ones are treated as abandoned."""
 
 
 def again(why: str) -> TransactionError:
-    """The error after which the whole call is made again."""
+    """Return an error that makes the client retry the whole call."""
     return TransactionError(why, "40001")
 
 
 class Parts:
-    """The parts of long pages and lists that a node keeps between two calls."""
+    """The large pages and partly received lists that a node buffers between calls."""
 
     def __init__(self) -> None:
         self._page: tuple[Wanted, bytes, Page] | None = None
         self._lists: OrderedDict[bytes, bytearray] = OrderedDict()
 
     def keep(self, wanted: Wanted, cursor: bytes, page: Page) -> None:
-        """Remember a page whose other parts will be asked for."""
+        """Cache a page whose remaining parts will be requested."""
         self._page = (wanted, cursor, page) if len(page.data) > PART_BYTES else None
 
     def page(self, wanted: Wanted, cursor: bytes) -> Page | None:
-        """The page, if it is remembered."""
+        """Return the page if it is cached."""
         if self._page is None or self._page[:2] != (wanted, cursor):
             return None
         return self._page[2]
 
     def joined(self, number: bytes, offset: int, part: bytes, left: int) -> bytes | None:
-        """The list, once its last part is there. Raises TransactionError 40001 when parts before this one are not."""
+        """Add a part of a list, and return the whole list once it is complete.
+
+        Raises TransactionError 40001 if earlier parts are missing.
+        """
         if not offset and not left:
             return part
         known = self._lists.setdefault(number, bytearray())

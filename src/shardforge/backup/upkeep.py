@@ -1,4 +1,4 @@
-"""Looking after backups: whether they are whole, and which are not needed any more."""
+"""Verifies stored backups, and prunes those that are no longer needed."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ class Verified(NamedTuple):
 
     backup: str
     problem: str
-    """Empty: it is whole."""
+    """Empty if the backup is intact."""
 
 
 async def verify(archive: Archive, only: str = "", progress: Progress = silent) -> list[Verified]:
-    """Read all backups, or `only` one and those that it continues, and compare checksums and counts.
+    """Read all backups, or the chain of the backup `only`, and verify checksums and counts.
 
-    Where a backup is merged and removed meanwhile, the merged one is read in its place.
+    If a backup is merged and deleted in the meantime, the merged backup is read instead.
     """
     problems: dict[str, str] = {}
     done = 0
@@ -45,9 +45,9 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
 
 
 def expendable(backups: Sequence[Backup], since: int, bases: Collection[str] = ()) -> list[Backup]:
-    """The backups that no moment from the time `since` on needs, the newest first; the last full one always stays.
+    """Return the backups that no recovery point from the time `since` on needs, newest first.
 
-    `bases`: the backups that unfinished ones continue.
+    The last full backup is always kept. So are the chains of `bases`, the bases of unfinished backups.
     """
     needed: set[str] = set()
     for position, backup in reversed(list(enumerate(backups))):
@@ -60,11 +60,11 @@ def expendable(backups: Sequence[Backup], since: int, bases: Collection[str] = (
 
 
 async def prune(archive: Archive, since: int) -> list[str]:
-    """Remove what is not needed to restore moments from the time `since` on; returns the ids.
+    """Delete the backups that no recovery point from the time `since` on needs, and return their ids.
 
-    A backup that continues another goes before that. An unusable one stays until a usable one that is older than
-    `since` has superseded it: its manifest may yet be repaired.
-    The whole place is listed only if the archive knows of something to remove.
+    A backup is deleted before its base. An unusable backup is kept until a usable one that is older than `since`
+    supersedes it, because its manifest may still be repaired. The whole destination is listed only if the cached
+    listing shows something to delete.
     """
     if not any(await _doomed(archive, await archive.known(), since)):
         return []
@@ -72,17 +72,17 @@ async def prune(archive: Archive, since: int) -> list[str]:
     old, gone, left = await _doomed(archive, survey, since)
     kept = (backup.id for backup in survey.usable if backup.full and backup not in old)
     if not any(f"{full}/header" in survey.folders[full].names.sizes for full in kept):
-        await check_header(archive.place, archive.header)  # its last copy may be about to go
-    await remove_superseded(archive, survey, old)  # else the parts of a merged backup would take its place again
+        await check_header(archive.place, archive.header)  # its last copy may be about to be deleted
+    await remove_superseded(archive, survey, old)  # else the parts of a merged backup would become usable again
     for name in left:
         await archive.discard_unfinished(name)
-    for name in sorted(gone, key=lambda name: name in survey.unusable):  # what cannot be read may refuse to go
+    for name in sorted(gone, key=lambda name: name in survey.unusable):  # unusable ones last: deleting them may fail
         await archive.remove(name)
     return gone
 
 
 async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Backup], list[str], list[str]]:
-    """The usable backups that go, the names of all that go, and the folders that interrupted removals have left."""
+    """Return the usable backups to delete, the names of all to delete, and the remains of interrupted deletions."""
     unfinished = await archive.unfinished(survey)
     bases = {started.base for started in unfinished.values() if started is not None}
     superseded = max((backup.id for backup in survey.usable if backup.full and backup.time_us <= since), default="")
@@ -94,14 +94,14 @@ async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Ba
 
 
 def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
-    """For each key of the file and each missing one, a line that says whether it is still needed."""
+    """Return one line for each key in the file and each missing key, stating whether it is still needed."""
     needs: dict[str, set[str]] = {}
     for backup in survey.usable:
         needs[backup.id] = needs.get(backup.base, set()) | {backup.key}
     read = {one.folder: one for folder in survey.folders.values() for one in folder.backups}
     for backup in read.values():
-        needs.setdefault(backup.id, set()).add(backup.key)  # an unusable one may only lack another key
-    # A manifest in cold storage does not tell its key.
+        needs.setdefault(backup.id, set()).add(backup.key)  # it may be unusable only because another key is missing
+    # The key of a manifest in cold storage is unknown.
     unread = max(survey.unusable.keys() - read.keys() - survey.locked.keys(), default="").partition("/")[0]
     otherwise = f"may be needed up to backup {unread}, which cannot be read" if unread else "is not needed here"
     lines = []

@@ -260,7 +260,7 @@ def test_programs_back_up_and_restore(fresh: ServerProcess, tmp_path: Path) -> N
         restored = database.restore(tmp_path / "b", database="shardforge", table="t", name="empty")
         assert restored.rows == 0
     (tmp_path / "b" / at.id / "manifest").write_bytes(b"")
-    assert f"shardforge: backup {at.id} is left out" in shardforge("backup", "list", tmp_path / "b")
+    assert f"shardforge: backup {at.id} is skipped" in shardforge("backup", "list", tmp_path / "b")
     with grpc.insecure_channel(f"127.0.0.1:{fresh.port}") as channel:
         stub, place = DatabaseServiceStub(channel), str(tmp_path / "node")
         made = stub.CreateBackup(pb.CreateBackupRequest(destination=place, key=b"k" * 32), timeout=SECONDS_MAX)

@@ -147,7 +147,7 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     assert "neither a standby nor demoted" in command_at(first, "standby", "promote").stderr
     assert "cannot be demoted" in command_at(second, "standby", "demote").stderr
     assert "read-only" in command_at(second, "restore", regions.place, "--database", "shop", "--as", "copy").stderr
-    assert "do not have the moment" in command_at(second, "standby", "promote", "--to", "2999-01-01").stderr
+    assert "have no recovery point" in command_at(second, "standby", "promote", "--to", "2999-01-01").stderr
     regions.await_sales()
     acknowledged, [(then,)] = set(regions.acknowledged), rows(first, "SELECT clock_timestamp()")
     until(lambda: rows(second, "SELECT pg_last_xact_replay_timestamp()")[0][0] > then)
@@ -165,7 +165,7 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     first.start()
     assert status(second)["backups"]["last_error"] is None
     assert "the writes are stopped" in command_at(first, "standby", "demote").stderr
-    assert "has taken over the place" in command_at(first, "standby", "promote").stderr
+    assert "has taken over this cluster" in command_at(first, "standby", "promote").stderr
     assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
     assert command_at(first, "standby", "promote", "--force").stdout == "the cluster takes writes\n"
 
@@ -239,7 +239,7 @@ def test_any_node_demotes_the_whole_cluster(tmp_path: Path, monkeypatch: pytest.
         monkeypatch.setenv("PGPASSWORD", cluster.password)
         asked, other = (node for node in cluster.nodes if node != cluster.serving)
         host = ("--host", cluster.node_address(asked))
-        assert "no place for its last backup" in command("standby", "demote", *host).stderr
+        assert "no destination for its last backup" in command("standby", "demote", *host).stderr
         assert "expected absolute paths" in command("standby", "follow", "s3://name:secret@bucket/shop", *host).stderr
         with psycopg.connect(cluster.node_dsn(other), autocommit=True) as connection:
             connection.execute("CREATE TABLE sale (id int PRIMARY KEY)")

@@ -178,7 +178,7 @@ async def test_a_place_that_hangs_counts_as_failing_and_costs_no_moment(s: Stage
     s.place.hung_until = 0
     await s.next_backup()
     assert (await s.spans(), metrics(s)["backup_failing"], metrics(s)["backup_missing"]) == (1, 0, 0)
-    assert "has not answered" in s.status["last_error"]["message"]
+    assert "has not responded" in s.status["last_error"]["message"]
 
 
 @given_by(play)
@@ -189,7 +189,7 @@ async def test_backups_that_stop_without_an_error_count_as_failing(s: Stage) -> 
         patch.setattr(Series, "_watched", lambda _: asyncio.Event().wait())
         await until(lambda: s.status["state"] == "failing", 40)
     assert (metrics(s)["backup_failing"], s.status["age_seconds"] > 30) == (1, True)
-    assert "can be restored" in s.status["last_error"]["message"]
+    assert "no recovery point" in s.status["last_error"]["message"]
 
 
 @pytest.mark.slow

@@ -26,11 +26,11 @@ async def test_a_damaged_backup_is_told_and_only_now_promotes_without_it(pair: P
     await pair.run("DELETE FROM t")
     backup = await pair.back_up()
     await pair.archive.place.put(f"{backup.id}/{backup.files[0].name}", bytes(backup.files[0].size))
-    assert "damaged" in (await pair.until(lambda record: record.error)).error
-    with pytest.raises(DatabaseError, match=r"is not promoted.*damaged"):
+    assert "corrupt" in (await pair.until(lambda record: record.error)).error
+    with pytest.raises(DatabaseError, match=r"is not promoted.*corrupt"):
         await pair.promote()
     pair.archive.place.names = lambda *_: asyncio.Event().wait()
-    assert "does not answer" in (await pair.promote(now=True)).error
+    assert "does not respond" in (await pair.promote(now=True)).error
     assert await rows_of(pair.standby, "SELECT n FROM t") == [(1,)]
 
 
@@ -135,7 +135,7 @@ async def test_a_promotion_to_a_moment_ends_at_no_earlier_one(pair: Pair) -> Non
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
     await pair.run("INSERT INTO t VALUES (2)")
     moment_us = await pair.moment()
-    with pytest.raises(DatabaseError, match="shows no backup up to"):
+    with pytest.raises(DatabaseError, match="has no backup up to"):
         await pair.promote(moment_us)
     with patch.object(pair.archive.place, "names", side_effect=StorageError("away")):
         with pytest.raises(DatabaseError, match="away"):
@@ -280,7 +280,7 @@ async def test_a_key_file_that_hangs_does_not_hold_up_a_promotion_with_now(pair:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t ()")
     with patch.object(Archive, "has_old_keys", lambda _: asyncio.Event().wait()):
-        assert "does not answer" in (await pair.promote(now=True)).error
+        assert "does not respond" in (await pair.promote(now=True)).error
 
 
 @pytest.mark.slow

@@ -179,7 +179,7 @@ async def a_stranger_takes_the_place_over(pair: Pair) -> None:
     await pair.run("CREATE TABLE t AS SELECT 7 AS id")
     backup = await pair.back_up(take_over=True)
     await pair.until(lambda record: backup.cluster in record.error and "--resync" in record.error)
-    with pytest.raises(DatabaseError, match="standby of another place"):
+    with pytest.raises(DatabaseError, match="follows another destination"):
         await pair.roles.follow("/new", "", 0.0)
     assert await rows_of(pair.standby, "SELECT count(*) FROM t") == [(2,)]
     await pair.roles.follow("/place", "", 0.0, resync=True)
@@ -472,7 +472,7 @@ async def test_a_promotion_to_a_moment_before_the_break_keeps_the_commits_that_t
     moment_us = await pair.moment()
     await pair.restart(PRIMARY, snapshot)
     await pair.back_up(take_over=True)
-    with pytest.raises(DatabaseError, match="do not have the moment"):
+    with pytest.raises(DatabaseError, match="have no recovery point"):
         await pair.roles.promote(moment_us)
     assert await pair.roles.promote(last.time_us) == (last.time_us, "")
     assert await rows_of(pair.standby, "SELECT id FROM t ORDER BY id") == [(2,), (3,)]
@@ -543,7 +543,7 @@ def test_a_take_over_brings_no_moment_before_it(recovered: bool) -> None:
         moment = await pair.first.coordinator.oracle.next()
         await pair.restart(PRIMARY, snapshot, recovered=recovered)
         take_over, later = await pair.back_up(take_over=True), await pair.back_up()
-        with pytest.raises(DatabaseError, match="do not have the moment"):
+        with pytest.raises(DatabaseError, match="have no recovery point"):
             await State.find(pair.archive, moment)
         assert list(moments(await pair.archive.backups())) == [
             (first.until, last.until),
@@ -551,7 +551,7 @@ def test_a_take_over_brings_no_moment_before_it(recovered: bool) -> None:
         ]
         assert later.base == take_over.id
         await pair.archive.remove(last.id)
-        with pytest.raises(DatabaseError, match="do not have the moment"):
+        with pytest.raises(DatabaseError, match="have no recovery point"):
             await State.find(pair.archive, last.until)
 
     on_a_pair(scene)()

@@ -239,7 +239,7 @@ async def test_a_table_comes_back_beside_the_living_one(node: Node, archive: Arc
     session = session_of(node)
     await run(session, "DELETE FROM visit")
     await run(session, "UPDATE app.person SET name = 'x' || id")
-    with pytest.raises(DatabaseError, match="there already"):
+    with pytest.raises(DatabaseError, match="already exists"):
         await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "app.person"))
     wanted = Selection("shardforge", "app.person", "people")
     await recovery.restore(cluster_of(node), archive, wanted=wanted)
@@ -265,7 +265,7 @@ async def test_a_table_comes_back_beside_the_living_one(node: Node, archive: Arc
     found = await recovery.restore(
         cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"), accept=["names"]
     )
-    assert found.notices == ['text search configuration "fr" has changed: the table\'s is restored as "fr1"']
+    assert found.notices == ['text search configuration "fr" has changed: the backup\'s version is restored as "fr1"']
     for table, words in (("same", ""), ("other", "'hotel':1")):
         made = await run(session, f"INSERT INTO {table} VALUES ('Hôtel') RETURNING words::text")
         assert made == [(words,)]

@@ -192,7 +192,7 @@ async def test_two_first_backups_agree_on_one_header(tmp_path: Path) -> None:
     assert one.header == other.header
     (tmp_path / HEADER).unlink()
     await Archive.open(StoredPlace(str(tmp_path)), KEY, create=True)
-    with pytest.raises(StorageError, match="another first backup"):
+    with pytest.raises(StorageError, match="initialized the destination first"):
         await one.keep_header()
 
 
@@ -202,7 +202,7 @@ async def test_the_line_end_of_a_key_file_does_not_matter(tmp_path: Path, made_w
     sealed = (await Archive.open(place, made_with, create=True)).codec.seal(b"rows", "here")
     for end in (b"", b"\n", b"\r\n", b"\n\n"):
         assert (await Archive.open(place, KEY.strip() + end)).codec.open(sealed, "here") == b"rows"
-    with pytest.raises(DatabaseError, match="not the one"):
+    with pytest.raises(DatabaseError, match="does not match"):
         await Archive.open(place, KEY[1:])
 
 

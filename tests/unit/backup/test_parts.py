@@ -66,7 +66,7 @@ async def elsewhere(site: Site, script: str = "") -> AsyncIterator[Site]:
 async def test_a_dropped_partition_can_be_attached_again_and_shares_the_sequence_of_its_table() -> None:
     async with backed_up(VISITS, "DROP TABLE late") as site:
         assert await site.restore("late") == [
-            'table "late" is no partition of table "visit" any more: ATTACH PARTITION makes it one again'
+            'table "late" is no longer a partition of table "visit": use ATTACH PARTITION to attach it again'
         ]
         await run(site.session, "ALTER TABLE visit ATTACH PARTITION late FOR VALUES IN (2)")
         await run_script(site.session, "INSERT INTO late (day) VALUES (2); INSERT INTO visit (day) VALUES (1)")
@@ -79,8 +79,8 @@ async def test_a_dropped_partitioned_table_comes_back_whole_and_a_copy_names_its
         assert await site.restore("visit") == []
         assert await site.value(tree.format("visit")) == "late visit visit_1"
         assert await site.restore("visit", "old") == [
-            'table "visit_1" comes with it, as "old_1"',
-            'table "late" comes with it, as "old_late"',
+            'table "visit_1" is restored too, as "old_1"',
+            'table "late" is restored too, as "old_late"',
         ]
         await site.restore("visit", "ä" * 40)
         assert await site.value(f"SELECT count(*) FROM {'ä' * 40}") == 10
@@ -92,7 +92,7 @@ async def test_a_child_comes_back_alone_and_can_inherit_again() -> None:
     made = "CREATE TABLE up (a int CONSTRAINT fits CHECK (a > 0), b int); CREATE TABLE down () INHERITS (up)"
     async with backed_up(f"{made}; INSERT INTO down VALUES (1)", "DROP TABLE down") as site:
         [notice] = await site.restore("down")
-        assert 'does not inherit from table "up"' in notice
+        assert 'no longer inherits from table "up"' in notice
         await run(site.session, "ALTER TABLE down INHERIT up")
         assert await site.value("SELECT count(*) FROM up") == 1
         await run_script(site.session, "ALTER TABLE down NO INHERIT up; ALTER TABLE down DROP b, DROP CONSTRAINT fits")
@@ -119,7 +119,7 @@ async def test_a_changed_type_is_restored_with_all_that_is_made_of_it() -> None:
         CREATE TABLE t (s spot, k kept); INSERT INTO t VALUES ('(ok)', 1)"""
     async with backed_up(made, "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'") as site:
         assert await site.restore("t", "copy") == [
-            f'type "{name}" has changed: the table\'s is restored as "{name}1"' for name in ("spot", "mood")
+            f'type "{name}" has changed: the backup\'s version is restored as "{name}1"' for name in ("spot", "mood")
         ]
         assert await site.value("SELECT c.s::text || t.s::text FROM copy c JOIN t USING (k)") == "(ok)(fine)"
 
@@ -149,7 +149,9 @@ async def test_an_index_keeps_the_function_that_has_computed_its_entries() -> No
     function = "CREATE OR REPLACE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT x + {}'"
     made = "CREATE TABLE t AS SELECT 1 AS n; CREATE UNIQUE INDEX ON t (f(n)); CREATE POLICY p ON t USING (f(n) > 0)"
     async with backed_up(f"{function.format(1)}; {made}", function.format(2)) as site:
-        assert await site.restore("t", "copy") == ['function "f" has changed: the table\'s is restored as "f1"']
+        assert await site.restore("t", "copy") == [
+            'function "f" has changed: the backup\'s version is restored as "f1"'
+        ]
         assert (await failure(site.session, "INSERT INTO copy VALUES (1)")).sqlstate == "23505"
         await run_script(site.session, "DROP TABLE t; DROP INDEX t_f_idx1; DROP FUNCTION f1")
         assert "policy p on table copy" in (await failure(site.session, "DROP FUNCTION f")).detail
@@ -168,7 +170,7 @@ async def test_what_needs_a_missing_relation_or_extension_is_left_out() -> None:
             'index "alike" is left out: it needs extension "pg_trgm"',
             f'check constraint "known" is left out: {needs}',
         ]
-        assert await site.restore("counted") == [f'materialized view "counted" comes as a plain table: {needs}']
+        assert await site.restore("counted") == [f'materialized view "counted" is restored as a plain table: {needs}']
         assert await site.value("SELECT a || count FROM t, counted") == "text0"
         with pytest.raises(DatabaseError, match='needs the row type of "gone"'):
             await site.restore("holder")

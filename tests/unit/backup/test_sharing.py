@@ -156,7 +156,7 @@ async def test_a_backup_whose_base_is_removed_meanwhile_fails_and_costs_no_momen
     site = Site(node, tmp_path)
     first = await site.back_up(**RUN)
     archive = await site.archive()
-    with pytest.raises(StorageError, match="removed or damaged meanwhile"):
+    with pytest.raises(StorageError, match="removed or corrupted meanwhile"):
         await site.back_up("/manifest", lambda: archive.remove(first.id), **RUN)
     last = await site.back_up(**RUN)
     assert list(moments(await archive.backups())) == [(first.until, last.until)]
@@ -225,7 +225,7 @@ async def test_a_place_refuses_another_cluster_until_that_takes_it_over(tmp_path
 async def test_a_backup_that_is_under_way_at_a_takeover_is_not_finished(tmp_path) -> None:
     async with running_node() as one, running_node() as two:
         old, new = Site(one, tmp_path), Site(two, tmp_path)
-        with pytest.raises(ForeignPlaceError, match="has taken the place over"):
+        with pytest.raises(ForeignPlaceError, match="has taken over the destination"):
             await old.back_up(".sfb", lambda: new.back_up(take_over=True))
         assert [backup.cluster for backup in await (await new.archive()).backups()] == [two.cluster_id]
 
@@ -267,7 +267,7 @@ async def test_a_place_of_an_earlier_release_goes_to_its_next_writer(tmp_path, c
         (tmp_path / "cluster-000001").unlink()
         writer, other = (two, one) if is_stranger else (one, two)
         assert (await Site(writer, tmp_path).back_up()).full == is_stranger
-        assert ("the place is its own now" in caplog.text) == is_stranger
+        assert ("claiming a destination" in caplog.text) == is_stranger
         with pytest.raises(ForeignPlaceError):
             await Site(other, tmp_path).back_up()
 

@@ -35,7 +35,7 @@ def test_a_promotion_has_an_error_if_the_controller_does_not_see_its_moment() ->
         return hindrance(survey, Offer(line, {}), record, can_advance=False)
 
     assert not obstacle(20)
-    assert "shows no backup" in obstacle(30)
+    assert "has no backup up to" in obstacle(30)
 
 
 def test_a_backup_that_overlaps_the_last_one_continues_it_only_in_the_same_lineage() -> None:

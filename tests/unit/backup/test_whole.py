@@ -118,7 +118,7 @@ async def test_an_interrupted_restore_leaves_nothing_to_one_of_an_earlier_moment
         await create(site.cluster, site.archive)
         name = await interrupt(other)
         await restore(other.cluster, other.archive, earlier.until)
-        with pytest.raises(DatabaseError, match="in its way"):
+        with pytest.raises(DatabaseError, match="conflicts with it"):
             await other.restore(database="")
         await other.cluster.cancel_restore(name)
         assert await other.value("SELECT count(*) FROM orders") == 1
@@ -132,7 +132,7 @@ async def test_a_restore_waits_for_ddl_and_keeps_what_was_made_meanwhile() -> No
         with pytest.raises(DatabaseError, match="uncommitted definitions"):
             await other.cluster.finish_restore(name)
         await run(other.session, "COMMIT")
-        with pytest.raises(DatabaseError, match='table "orders" was made after the restore began'):
+        with pytest.raises(DatabaseError, match='table "orders" was created after the restore began'):
             await other.cluster.finish_restore(name)
         await run(other.session, "DROP TABLE orders")
         await other.restore(database="")
@@ -192,4 +192,4 @@ async def test_a_slot_stays_with_its_database() -> None:
 async def test_the_command_says_that_other_rules_decide_the_next_login() -> None:
     async with backed_up("ALTER SYSTEM SET security.authentication = trust") as site, elsewhere(site) as other:
         [notice] = await other.restore(database="")
-        assert 'setting "security.authentication" of the backup decides the next login' in notice
+        assert 'setting "security.authentication" from the backup applies to the next login' in notice

@@ -142,7 +142,7 @@ def test_no_backup_goes_to_a_folder_named_after_an_address(address, folder):
 
 @pytest.mark.parametrize("address", [URL, "host=db password=secret", "ada:secret@db"])
 def test_the_refusal_of_a_place_for_backups_repeats_no_password(address):
-    with pytest.raises(DatabaseError, match="no place for backups") as refusal:
+    with pytest.raises(DatabaseError, match="not a valid backup destination") as refusal:
         StoredPlace(address, create=True)
     assert "secret" not in str(refusal.value)
 

@@ -1,4 +1,4 @@
-"""The work that a series does beside its backups, which must not wait for it."""
+"""Runs the background work (*chores*) of a backup series, which must never delay the backups themselves."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ FULL: Final = "the full backup"
 MERGING: Final = "merging"
 PRUNING: Final = "pruning"
 CHAIN: Final = "the chain of backups"
-"""This counts as a failing chore while the newest backup continues a damaged one."""
+"""A pseudo-chore that is reported as failing while the newest backup's chain contains a corrupt backup."""
 
 Tell = Callable[[str, DatabaseError | None], None]
-"""Learns that a chore has failed, or with None that it works."""
+"""A callback that receives a chore's name and its error, or None if the chore is healthy."""
 
 
 class Chore:
-    """One kind of work. It runs once at a time, and rests longer after each failure.
+    """One kind of background work. At most one run is in progress, and the backoff grows with each failure.
 
-    The runner of jobs must not repeat it: it needs a fresh proof that the place is still this cluster's.
+    The job runner must not retry it, because each run needs fresh proof that this cluster still owns the destination.
     """
 
     def __init__(self, name: str, owner: Tasks, tell: Tell, rest_seconds: float = 0.0) -> None:
         self.task: asyncio.Task[None] | None = None
         self.failing_since: float | None = None
-        """By the loop's clock."""
+        """In event loop time."""
         self._name = name
         self._owner = owner
         self._tell = tell
@@ -40,31 +40,31 @@ class Chore:
         self._due_at = -inf
 
     def begin(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Do the work, unless it is under way or rests."""
+        """Start the work, unless it is already running or is not due yet."""
         if self.task is not None and self.task.done():
             task, self.task = self.task, None
             if not task.cancelled():
-                task.result()  # a mistake of ours
+                task.result()  # propagate a bug
         if self.task is None and self._now() >= self._due_at:
             self._due_at = self._now() + self._rest_seconds
             self.task = self._owner.spawn(self._run(work), self._name)
 
     def cancel(self) -> None:
-        """Interrupt the work. Each chore may be cut off anywhere."""
+        """Cancel the work. Every chore can be interrupted safely at any point."""
         if self.task is not None:
             self.task.cancel()
 
     def start_over(self) -> None:
-        """Note that there is new work, which the failures of the old one must not hold back."""
+        """Reset the backoff, because earlier failures must not delay new work."""
         self.failing_since, self._due_at = None, -inf
 
     def works(self) -> None:
-        """Note that the work has ended well, or is getting on."""
+        """Record that the work has succeeded or is making progress."""
         self._failures, self.failing_since = 0, None
         self._tell(self._name, None)
 
     def fails(self, error: DatabaseError) -> None:
-        """Note that the work has failed, or hangs."""
+        """Record that the work has failed or is hanging."""
         if self.failing_since is None:
             self.failing_since = self._now()
         self._tell(self._name, error)
@@ -81,7 +81,7 @@ class Chore:
 
 
 class Pace:
-    """Whether one attempt at a backup gets on. It reads its next pages only when the last file is stored."""
+    """Detects whether a backup attempt has stalled. It reads further pages only after its last file is stored."""
 
     def __init__(self) -> None:
         self._now = asyncio.get_running_loop().time
@@ -89,11 +89,11 @@ class Pace:
         self._read_bytes = 0
 
     def tell(self, done: int, _total: int) -> None:
-        """Note progress."""
+        """Record progress."""
         self._heard_at, self._read_bytes = self._now(), done
 
     def stall(self) -> StorageError | None:
-        """The error of an attempt that has been silent for too long."""
+        """Return an error if the attempt has made no progress for too long."""
         limit = stall_seconds(self._read_bytes)
         if self._now() - self._heard_at <= limit:
             return None

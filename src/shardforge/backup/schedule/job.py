@@ -1,7 +1,8 @@
-"""The controller's backups, as the keys `backup.*` of the configuration ask for them.
+"""The controller job that makes scheduled backups according to the `backup.*` settings.
 
-A series makes them. Beside it a round each second stores the record, and releases the old versions that must not stay.
-The rounds never wait for the place, so they go on while it hangs.
+A `Series` makes the backups. Concurrently, a round runs every second to persist the schedule's record and to release
+the protected timestamps that are no longer needed or too costly. The rounds never wait for the destination, so they
+continue while it hangs.
 """
 
 from __future__ import annotations
@@ -65,27 +66,27 @@ METRICS: Final = (
     "backup_chores_failing",
 )
 _REFUSED: Final = "55000"
-"""The SQLSTATE of a place that is another cluster's."""
+"""The SQLSTATE for a destination that belongs to another cluster."""
 _MISCONFIGURED: Final = "F0000"
 _DESTINATION: Final = "backup.destination"
 
 OpenArchive = Callable[[str, str, bool], Awaitable[Archive]]
-"""Opens the archive at a destination, with a key file or "". The flag lets it begin one."""
+"""Opens the archive at a destination, with a key file or "". The flag allows it to create a new archive."""
 
 log = logging.getLogger("shardforge.backup")
 
 
 async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
-    """The archive in a folder or an object store. A file system may hang, so a thread does what touches one."""
+    """Open the archive in a folder or an object store. File system calls run on a thread, because they may hang."""
     place = await on_place_thread(partial(StoredPlace, destination, create=create))
     return await Archive.open(place, Path(key_file) if key_file else None, create=create)
 
 
 async def back_up_now(instance: Instance) -> int:
-    """Have the controller back up to `backup.destination`, and return the backup's time in microseconds since 1970.
+    """Ask the controller to back up to `backup.destination`. Returns the backup's time in microseconds since 1970.
 
-    The backup has every commit that was answered before the call.
-    Raises: QueryError 55000 without a destination and on a standby, and the error of a backup that fails.
+    The backup includes every commit that was acknowledged before the call. Raises QueryError 55000 if there is no
+    destination or the cluster is a standby, or else the error of the failed backup.
     """
     membership = instance.membership
     if membership is None:
@@ -95,7 +96,7 @@ async def back_up_now(instance: Instance) -> int:
 
 
 class ScheduledBackups:
-    """The job of one incarnation. It works while this process is the controller, and is its series' `Listener`."""
+    """The backup job of one incarnation. It runs while this process is the controller, and listens to its series."""
 
     def __init__(
         self, instance: Instance, store: Store, open_archive: OpenArchive, record_event: Callable[[str], object]
@@ -105,23 +106,23 @@ class ScheduledBackups:
         self._open_archive = open_archive
         self._record_event = record_event
         self._is_failure_recorded = False
-        """Whether the last event about the backups says that they fail."""
+        """Whether the last backup event reported a failure."""
         self._record: Record | None = None
         """None until this controller has read it."""
         self._stored = Record()
         self._left_places: set[str] = set()
-        """The places whose protections are still to be released."""
+        """The ids of former destinations whose protected timestamps have yet to be released."""
         self._series: Series | None = None
         self._task: asyncio.Task[None] | None = None
         self._opened_with = ("", "")
         """The destination and the key file of the series."""
         self._wanted_us = 0
-        """Since when this controller has had the destination."""
+        """The time at which this controller first saw the current destination."""
         self._changed = Signal()
         store.membership.calls.answer(BACK_UP, self._on_back_up)
 
     def job(self) -> Job:
-        """The job that follows the configuration."""
+        """Return the job that keeps the schedule in line with the configuration."""
         return Job(
             "backup schedule",
             Lifetime.CONTROLLER,
@@ -154,19 +155,22 @@ class ScheduledBackups:
         return rules.Terms(self._config.every_seconds, self._config.keep_seconds, rules.OUTAGE_SECONDS)
 
     def _obstacle(self) -> str:
-        """Why no backups are scheduled; empty: they are."""
+        """Return the reason why no backups are scheduled, or an empty string if they are."""
         if not self._config.destination:
             return "backup.destination is not set"
         return "a standby makes no backups" if self._is_standby() else ""
 
     def _lacks_destination(self) -> bool:
-        """Whether the schedule comes from another node's configuration, and nobody is known to have ended it."""
+        """Whether the schedule came from another node's configuration, and is not known to have been turned off."""
         if self._config.destination or _DESTINATION in self._instance.live.altered:
             return False
         return self._known().node not in (0, self._store.host.node) and not self._is_standby()
 
     def _is_standby(self) -> bool:
-        """A promotion ends the record first, and the role later."""
+        """Check both the role and the standby record.
+
+        A promotion removes the record first, and changes the role later.
+        """
         return self._instance.live.role is ClusterRole.STANDBY or self._row(STANDBY_KEY) is not None
 
     def _row(self, key: bytes) -> bytes | None:
@@ -177,7 +181,7 @@ class ScheduledBackups:
         return next((value for _, value in leader.applied.newest_in(key, key + b"\x00")), None)
 
     def _known(self) -> Record:
-        """The record. The first look of a controller reads it."""
+        """Return the schedule's record. A new controller reads it on first use."""
         if self._record is None:
             row = self._row(RECORD_KEY)
             self._stored = self._record = Record() if row is None else decode_record(row)
@@ -195,23 +199,23 @@ class ScheduledBackups:
             self._stored = record
 
     def _record_change_of_health(self) -> None:
-        """The events follow the status, which also counts overdue backups as failing."""
+        """Record an event when the health changes. Like the status, this counts overdue backups as failing."""
         status = self.status()
         if status is None or (status["state"] == "failing") == self._is_failure_recorded:
             return
         if status["state"] == "failing":
             self._record_event("the scheduled backups fail")
         elif status["state"] != "on":
-            self._record_event("backups are not scheduled any more")
+            self._record_event("backups are no longer scheduled")
         elif status["last_backup"]:
             self._record_event("the scheduled backups succeed again")
-        else:  # a new destination has proved nothing yet
+        else:  # a new destination has had no successful backup yet
             return
         self._is_failure_recorded = not self._is_failure_recorded
 
     async def _follow_configuration(self) -> None:
         if self._known().destination not in ("", self._config.destination):
-            await read_settings(self._instance)  # a new controller may not have heard of the last change
+            await read_settings(self._instance)  # a new controller may have missed the last change
         config, is_wanted = self._config, not self._obstacle()
         destination = config.destination if is_wanted else ""
         if self._task is not None and (self._task.done() or self._opened_with != (destination, config.key_file)):
@@ -229,34 +233,34 @@ class ScheduledBackups:
             self._record = replace(record, node=node)
         if self._series is not None:
             self._series.change(self._terms)
-        elif is_wanted and self._task is None:  # a task without a series rests after a mistake
+        elif is_wanted and self._task is None:  # a task without a series is backing off after a bug
             self._opened_with = destination, config.key_file
             cluster, wall_us = LocalCluster(self._instance), self._instance.clock.wall_us
             self._series = Series(cluster, self._open, self._terms, self, wall_us, scheduled=True, place=record.place)
-            # Only a backup shows that this node's key file is right.
+            # Only a backup proves that this node's key file is correct.
             may_wait = record.newest and not record.failing_us and not config.key_file
             age = self._store.oracle.age_us(record.newest) / 1e6 if may_wait else inf
             self._task = spawn(self._run_series(self._series, age), name="scheduled backups")
-        if self._series is not None:  # a standby shall stop at the moment that `demote` has named
+        if self._series is not None:  # a standby must stop at the timestamp that `demote` reported
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
 
     def _report_lack(self) -> None:
-        """This is an outage like any other: the alerts fire, and the old versions stay for a time."""
+        """Report the missing setting like any other outage: alerts fire, and old versions are retained for a while."""
         record = self._known()
         if not record.failing_us or record.sqlstate != _MISCONFIGURED:
-            message = f"the controller's configuration lacks {_DESTINATION}, which that of node {record.node} had"
-            hint = f"Set it at every node, or end the schedule by ALTER SYSTEM SET {_DESTINATION} = ''."
+            message = f"the controller's configuration lacks {_DESTINATION}, which was set on node {record.node}"
+            hint = f"Set it on every node, or stop the schedule with ALTER SYSTEM SET {_DESTINATION} = ''."
             self.failed(QueryError(message, _MISCONFIGURED, hint=hint), None)
 
     def _open(self) -> Awaitable[Archive]:
-        """Only a destination that has never answered may become a new place."""
+        """Open the archive. A new one is created only at a destination that has never been opened successfully."""
         return self._open_archive(*self._opened_with, not self._known().place)
 
     async def _run_series(self, series: Series, age_seconds: float) -> None:
         try:
             await series.run(age_seconds)
-        except Exception as error:  # whatever it is, it must show, and a later round begins another series
-            log.exception("the scheduled backups ended on a mistake")
+        except Exception as error:  # every failure must be reported; a later round starts a new series
+            log.exception("the scheduled backups stopped because of an internal error")
             self.failed(StorageError(f"an internal error ({type(error).__name__}): see error.log", "XX000"), None)
             self._series = None
             await unpatched.sleep(rules.RETRY_SECONDS_MAX)
@@ -266,12 +270,12 @@ class ScheduledBackups:
         await cancel_all([task])
 
     async def _release(self) -> None:
-        """End the protections that nobody needs, and those that have become too dear."""
+        """Release the protected timestamps that are no longer needed, or have become too costly."""
         record, left = self._known(), self._left_places - {self._known().place}
         protected = self._store.protected_timestamps
         ending: set[str] = set()
         for place in sorted(left):
-            await protected.release(place)  # this waits for a commit that the stopped series has left under way
+            await protected.release(place)  # waits for any commit that the stopped series left in flight
             ending.update(rules.unneeded(await protected.rows(), place))
         if record.place:
             rows = protected.rows_here()
@@ -288,7 +292,7 @@ class ScheduledBackups:
         self._left_places -= done
 
     def _too_dear(self, rows: Rows, stuck_seconds: float | None, *, beside: bool) -> list[str]:
-        """The protections of the backups, or of the full one `beside` them, if they must give way."""
+        """Return the protected timestamps that must be released, of the backups or (`beside`) of the full backup."""
         keeping, oracle = rules.keeping_versions(rows, self._known().place, beside=beside), self._store.oracle
         if not keeping:
             return []
@@ -297,11 +301,11 @@ class ScheduledBackups:
             self._terms, kept, stuck_seconds, short=horizon.lacks_space, full=bool(horizon.full)
         ):
             return []
-        why = "a disk is nearly full" if horizon.lacks_space or horizon.full else "backups fail"
+        why = "a disk is nearly full" if horizon.lacks_space or horizon.full else "backups are failing"
         if beside:
-            log.warning("the full backup of %d s ago is given up, because %s", kept, why)
+            log.warning("abandoning the full backup that started %d s ago, because %s", kept, why)
         else:
-            log.warning("the moments of the last %d s are given up for the backups, because %s", kept, why)
+            log.warning("discarding the recovery points of the last %d s, because %s", kept, why)
         return keeping
 
     def _now_us(self) -> int:
@@ -312,53 +316,53 @@ class ScheduledBackups:
         if not self._store.controls:
             raise _not_ready()
         if self._obstacle():
-            await read_settings(self._instance)  # the caller may have changed a setting or the role just now
+            await read_settings(self._instance)  # the caller may have just changed a setting or the role
         if obstacle := self._obstacle():
             raise QueryError(obstacle, "55000")
         asked = await self._store.oracle.next()
         while (series := self._series) is not None and self._opened_with[0] == self._config.destination:
             backup = await series.now()
-            if backup.until >= asked:  # else it has finished an interrupted one
+            if backup.until >= asked:  # else it only finished an interrupted backup
                 return backup.time_us
         self._changed.send()
         raise _not_ready()
 
-    # ---- what the series tells -------------------------------------------------------------------
+    # ---- callbacks from the series ---------------------------------------------------------------
 
     def _note(self, record: Record) -> None:
         self._record = record
         self._changed.send()
 
     def opened(self, place: str) -> None:
-        """Note the place's id, which it must keep from now on."""
+        """Record the destination's id, which must not change from now on."""
         self._note(replace(self._known(), place=place))
 
     def made(self, backup: Backup, spans: Spans) -> None:
-        """Note a backup."""
+        """Record a finished backup."""
         level = logging.INFO if backup.full else logging.DEBUG
-        log.log(level, "backup %s is made: %d bytes in %.1f s", backup.id, backup.size, backup.seconds)
+        log.log(level, "backup %s finished: %d bytes in %.1f s", backup.id, backup.size, backup.seconds)
         record = replace(self._known(), spans=spans[-SPANS_MAX:])
         if backup.beside:
             self._note(record)
             return
-        if record.failing_us and backup.full and record.sqlstate == _REFUSED:  # it has asked just before a take-over
+        if record.failing_us and backup.full and record.sqlstate == _REFUSED:  # refused just before a take-over
             record = replace(record, error="", sqlstate="", error_us=0)
         self._note(replace(record, newest=backup.until, failing_us=0))
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
-        """Note a failure. The log gets the first of a row, and those that differ from it."""
+        """Record a failure. Only the first of consecutive failures, and each change of SQLSTATE, is logged."""
         record = self._known()
         if not record.failing_us or error.sqlstate != record.sqlstate:
             log.error("a backup has failed: %s", error.message)
         self._note(replace(self._with_error(error, ""), failing_us=record.failing_us or self._now_us()))
 
     def pruned(self, removed: Sequence[str], spans: Spans) -> None:
-        """Note the moments that are left."""
-        log.debug("%d backups are removed", len(removed))
+        """Record the recovery points that remain."""
+        log.debug("pruned %d backups", len(removed))
         self._note(replace(self._known(), spans=spans[-SPANS_MAX:]))
 
     def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
-        """Note whether a chore fails. The log gets the first of a row, and no error hides why the backups fail."""
+        """Record a chore's outcome. Only its first consecutive failure is logged, and it never hides a backup error."""
         record = self._known()
         if error is None:
             if chore in record.neglected:
@@ -377,7 +381,7 @@ class ScheduledBackups:
     # ---- status and metrics ----------------------------------------------------------------------
 
     def status(self) -> dict[str, Any] | None:
-        """The key `backups` of the status document; None unless this process is the controller."""
+        """Return the `backups` key of the status document, or None unless this process is the controller."""
         if not self._store.controls:
             return None
         try:
@@ -391,7 +395,7 @@ class ScheduledBackups:
         if obstacle or record.destination != config.destination:
             record = Record()
         last_us = max((last for _, last in record.spans), default=0)
-        if obstacle:  # commands may make them
+        if obstacle:  # backups may still be made by commands
             last_us = max((place.last_us for place in places), default=0)
         elif role is ClusterRole.PRIMARY and record.destination and not record.failing_us:
             record = self._judged(record, last_us)
@@ -407,7 +411,7 @@ class ScheduledBackups:
         }
 
     def _judged(self, record: Record, last_us: int) -> Record:
-        """The record as failing, unless a recent backup can be restored. That holds whatever has stopped the series."""
+        """Mark the record as failing unless a recent backup is restorable, whatever has stopped the series."""
         if CHAIN in record.neglected:
             return replace(record, failing_us=last_us or record.error_us)
         now_us, is_advancing = self._now_us(), self._series is not None and self._series.is_advancing
@@ -415,12 +419,12 @@ class ScheduledBackups:
         overdue = rules.overdue_seconds(self._terms, age, has_backup=bool(last_us), is_advancing=is_advancing)
         if not overdue:
             return record
-        error = StorageError(f"no moment of the last {age:.0f} s can be restored")
+        error = StorageError(f"there is no recovery point in the last {age:.0f} s")
         return replace(self._with_error(error, ""), failing_us=now_us - round(overdue * 1e6))
 
 
 def backup_metrics(status: dict[str, Any] | None) -> dict[str, Labelled]:
-    """The metrics for a `ScheduledBackups.status`. Only the controller of a cluster that takes writes has samples."""
+    """Derive the metrics from `ScheduledBackups.status`. Only the controller of a writable cluster has samples."""
     values: dict[str, float | None] = {}
     if status is not None and status["state"] in ("on", "failing", "off"):
         values = {

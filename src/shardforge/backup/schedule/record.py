@@ -1,6 +1,8 @@
-"""What the controller knows of its backups. It is a row of the meta shard, so the next controller knows it at once.
+"""Defines the controller's record of its scheduled backups.
 
-    s backup schedule    there while a destination is set
+The record is a row in the meta shard, so it is immediately available to the next controller.
+
+    s backup schedule    exists while a destination is set
 
 PURE.
 """
@@ -17,37 +19,37 @@ from shardforge.ids import Timestamp
 
 RECORD_KEY: Final = meta_key("backup", "schedule")
 SPANS_MAX: Final = 20
-"""The record has only the newest spans of moments. `backup list` shows all."""
+"""The record keeps only this many of the newest restorable ranges. `backup list` shows all of them."""
 ERROR_LENGTH_MAX: Final = 1000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The scheduled backups to one destination. Times are microseconds since 1970; 0: there is none."""
+    """The state of the scheduled backups to one destination. Times are microseconds since 1970, or 0 for none."""
 
     destination: str = ""
     place: str = ""
-    """The place's id, under which the cluster keeps versions for it; empty: it has not answered yet."""
+    """The destination's id, which names its protected timestamps. Empty until the destination has been opened."""
     newest: Timestamp = Timestamp(0)
     spans: tuple[tuple[int, int], ...] = ()
-    """The first and last times of what can be restored."""
+    """The first and last time of each restorable range."""
     failing_us: int = 0
-    """Since when all attempts have failed."""
+    """The time since which all attempts have failed."""
     error: str = ""
-    """The last error. It stays when backups succeed again, unless a take-over has ended it."""
+    """The last error. It is kept after backups succeed again, unless a take-over resolved it."""
     sqlstate: str = ""
     error_us: int = 0
     neglected: tuple[str, ...] = ()
-    """The chores beside the backups that fail at present."""
+    """The chores that are currently failing."""
     node: int = 0
-    """The last controller whose own configuration named the destination; 0: ALTER SYSTEM did."""
+    """The last controller whose own configuration set the destination, or 0 if ALTER SYSTEM set it."""
 
 
 decode_record: Final = msgspec.msgpack.Decoder(Record).decode
 
 
 def described(record: Record) -> dict[str, Any]:
-    """The record's part of the key `backups` in the status document."""
+    """Return the record's part of the `backups` key in the status document."""
     error = {"message": record.error, "sqlstate": record.sqlstate, "at": iso(record.error_us)}
     return {
         "place": record.place or None,
@@ -59,5 +61,5 @@ def described(record: Record) -> dict[str, Any]:
 
 
 def iso(time_us: int) -> str | None:
-    """A time as ISO 8601, which `restore --to` takes; None for 0."""
+    """Format a time as ISO 8601, which `restore --to` accepts. Returns None for 0."""
     return (_EPOCH + timedelta(microseconds=time_us)).isoformat() if time_us else None

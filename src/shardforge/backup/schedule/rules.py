@@ -1,4 +1,4 @@
-"""When a series of backups does what. PURE."""
+"""The timing rules of a backup series: intervals, backoff, stall detection and retention. PURE."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from shardforge.shard.timeline.horizon import ProtectedTimestamp
 
 RETRY_SECONDS_MAX: Final = 30.0
 LASTING_SECONDS: Final = 60.0
-"""The pause after an error that only an operator can end."""
+"""The retry delay after an error that only an operator can fix."""
 PRUNE_SECONDS: Final = limits.declare(__name__, "PRUNE_SECONDS", 60.0, small=2.0)
-"""A place is pruned after an attempt, but not more often than this."""
+"""The minimum interval at which a destination is pruned. Pruning follows a backup attempt."""
 CHORE_SECONDS_MIN: Final = 10.0
 CHORE_SECONDS_MAX: Final = 600.0
-"""The pauses after a chore has failed."""
+"""The bounds of the backoff after a chore has failed."""
 STALL_SECONDS: Final = 150.0
-"""A backup stalls if it reads no page for so long, beyond the time that its file may take on the slowest line."""
+"""A backup has stalled if it reads no page for this time, plus the time to upload its file over the slowest link."""
 _SLOWEST_BYTES_A_SECOND: Final = 25_000
 OUTAGE_SECONDS: Final = 3600.0
-"""The controller's backups may fail for so long, and lose no moment."""
+"""How long the controller's backups may fail without the loss of a recovery point."""
 GRACE_SECONDS: Final = 30.0
-"""Versions are kept for so long even on a short disk. So many seconds of them cannot be what fills it."""
+"""Versions up to this age are retained even if disk space is low, because they cannot be what fills the disk."""
 _ONE_LISTING_OBJECTS: Final = 1000
 _SMALL_RELIST_SECONDS: Final = 10.0
 _LATE_SECONDS: Final = 30.0
@@ -33,62 +33,65 @@ _LATE_WHILE_ADVANCING_SECONDS: Final = 300.0
 
 
 class Terms(NamedTuple):
-    """What a series is to do. All are seconds."""
+    """The parameters of a series, all in seconds."""
 
     every: float
     keep: float
-    """Older moments are removed; 0: none are."""
+    """The retention period. 0 disables pruning."""
     outage: float
-    """The cluster keeps every change for so long beyond a few intervals."""
+    """How long the cluster retains every change, in addition to a few intervals."""
 
     @property
     def held(self) -> float:
-        """For how long after a backup the cluster keeps every change for the next one."""
+        """How long after a backup the cluster retains every change for the next one."""
         return 3 * self.every + self.outage
 
 
 def pause_after(terms: Terms, failures: int, *, is_lasting: bool = False) -> float:
-    """The seconds from one attempt to the next: from its beginning if it has succeeded, and else from its end."""
+    """Return the delay before the next attempt, from the start of a successful one or the end of a failed one."""
     if not failures:
         return terms.every
     return LASTING_SECONDS if is_lasting else min(terms.every, RETRY_SECONDS_MAX, 2.0 ** min(failures - 1, 10))
 
 
 def overdue_seconds(terms: Terms, age_seconds: float, *, has_backup: bool, is_advancing: bool) -> float:
-    """For how long the backups have been unhealthy, whether or not any error is known; 0: they are healthy.
+    """Return how long the backups have been overdue, whether or not an error is known. 0 means healthy.
 
-    `age_seconds` is the age of the newest moment that can be restored, or else that of the schedule.
+    `age_seconds` is the age of the newest recovery point or, if there is none, of the schedule.
     """
-    if not has_backup:  # the first one may take hours, and has an alert of its own
+    if not has_backup:  # the first backup may take hours, and has its own alert
         return 0.0 if is_advancing else max(0.0, age_seconds - _LATE_SECONDS)
     return max(0.0, age_seconds - 2 * terms.every - (_LATE_WHILE_ADVANCING_SECONDS if is_advancing else _LATE_SECONDS))
 
 
 def is_relisting_due(objects: int, unlisted_seconds: float) -> bool:
-    """Whether to look for lost files before a backup. In a small place that takes only one request."""
+    """Whether to check for lost files before a backup. For a small destination this takes only one request."""
     return 0 < objects <= _ONE_LISTING_OBJECTS and unlisted_seconds >= _SMALL_RELIST_SECONDS
 
 
 def chore_pause(failures: int) -> float:
-    """The seconds for which a chore rests after some failures in a row. Each attempt may cost many requests."""
+    """Return a chore's backoff after consecutive failures. Each attempt may cost many requests."""
     return min(CHORE_SECONDS_MAX, CHORE_SECONDS_MIN * 2.0 ** min(failures - 1, 10))
 
 
 def stall_seconds(read_bytes: int) -> float:
-    """For how long a backup that has read so much may give no sign. An upload tells nothing of itself."""
+    """Return how long a backup that has read `read_bytes` may be silent. An upload reports no progress."""
     return STALL_SECONDS + min(read_bytes, FILE_BYTES) / _SLOWEST_BYTES_A_SECOND
 
 
 def pruned_before(terms: Terms, newest_us: int, now_us: int) -> int:
-    """The time before which moments may go. Of two clocks the earlier counts: one that is ahead removes nothing."""
+    """Return the time before which recovery points may be pruned.
+
+    The earlier of two clocks is used, so a clock that runs ahead cannot cause deletions.
+    """
     return min(newest_us, now_us) - round(terms.keep * 1e6) if terms.keep else 0
 
 
 def must_give_way(terms: Terms, kept_seconds: float, stuck_seconds: float | None, *, short: bool, full: bool) -> bool:
-    """Whether to give up the old versions that are kept for a place, and with them the moments since the last backup.
+    """Whether to release a destination's old versions, which loses the recovery points since the last backup.
 
-    `kept_seconds` is the age of the oldest. `stuck_seconds` says for how long backups have failed; it is None while
-    one may be advancing. A disk of the cluster may be `short` of room, or `full`.
+    `kept_seconds` is the age of the oldest retained version. `stuck_seconds` is how long backups have been failing, or
+    None while one may be making progress. `short` and `full` mean that a disk in the cluster is low on space, or full.
     """
     if full or (short and stuck_seconds is not None):
         return kept_seconds > GRACE_SECONDS
@@ -96,9 +99,9 @@ def must_give_way(terms: Terms, kept_seconds: float, stuck_seconds: float | None
 
 
 def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, beside: bool) -> list[str]:
-    """The protections by which the schedule keeps old versions for a place. Commands look after their own.
+    """Return the schedule's protected timestamps that retain versions. Commands manage their own.
 
-    Those of a full backup `beside` the others are much older, and give way by themselves.
+    With `beside`, return those of a concurrent full backup instead. They are much older, and are released separately.
     """
     own, full = scheduled_protection(place), beside_protection(place)
     kept = (name for name, row in rows.items() if row.versions and (name == place or name.startswith(own)))
@@ -106,9 +109,9 @@ def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, besi
 
 
 def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
-    """The protections of attempts that were given up before the `newest` scheduled backup began.
+    """Return the protected timestamps of attempts that were abandoned before the `newest` scheduled backup began.
 
-    That of a full backup beside the others is left over once the cluster knows of a later full one.
+    That of a concurrent full backup is included once the cluster knows of a later full backup.
     """
     found = [name for name in keeping_versions(rows, place, beside=False) if rows[name].renewed < newest]
     if (full := rows.get(full_protection(place))) is not None:
@@ -117,9 +120,10 @@ def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timest
 
 
 def unneeded(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
-    """The protections that end when the schedule leaves a place.
+    """Return the protected timestamps to release when the schedule stops using a destination.
 
-    The note of the newest backup stays. Without it the cluster would take its own backups there for those of a twin.
+    The record of the newest backup is kept. Without it, the cluster would mistake its own backups at that destination
+    for those of a copy of its disks.
     """
     own = scheduled_protection(place)
     return [name for name in rows if name in (place, full_protection(place)) or name.startswith(own)]

@@ -1,8 +1,9 @@
-"""Backups at intervals, each with every change since the one before. The controller and `backup run` share this loop.
+"""The loop that makes backups at intervals, each with every change since the previous one.
 
-A place that hangs is reported soon, but its attempt goes on. A request cannot be taken back, so a second attempt would
-only take another thread, and could be overtaken by the writes of the first.
-Full backups, merges and pruning are chores beside the loop.
+Both the controller and `backup run` use it. Full backups, merges and pruning run concurrently with the loop, as chores.
+
+A hanging destination is reported quickly, but the attempt is not abandoned. A request cannot be cancelled, so a second
+attempt would only occupy another thread, and the first attempt's writes could arrive after its own.
 """
 
 from __future__ import annotations
@@ -27,43 +28,46 @@ from shardforge.scheduler.waiting import Signal, Tasks, cancel_all, spawn
 from shardforge.shard.timeline.timeline import Timeline
 
 PROBE_SECONDS: Final = 5.0
-"""While an attempt takes longer than this, the place is asked for a small object again and again."""
+"""While an attempt is running, the destination is probed at this interval by reading a small object."""
 ANSWER_SECONDS: Final = 15.0
 KEY_FILE_SECONDS: Final = 2.0
-"""How often the key file is read between the backups."""
+"""The interval at which the key file is checked between backups."""
 
 Spans = tuple[tuple[int, int], ...]
-"""The first and last times of what can be restored, in microseconds since 1970."""
+"""The first and last time of each restorable range, in microseconds since 1970."""
 _Wish = asyncio.Future[Backup | DatabaseError]
-"""Somebody waits for a backup."""
+"""The future of a caller that is waiting for an on-demand backup."""
 
 
 class Listener(Protocol):
-    """Learns what a series does. An error that it raises ends the series."""
+    """Receives the events of a series. An exception from a callback ends the series."""
 
     def opened(self, place: str) -> None:
-        """The place has answered with its id."""
+        """The destination has been opened, and has this id."""
         ...
 
     def made(self, backup: Backup, spans: Spans) -> None:
-        """A backup is finished. A full one that was made beside the others is not the newest."""
+        """A backup has finished. If it is a concurrent full backup, it is not the newest one."""
         ...
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
-        """An attempt has failed, and the next one comes after `pause` seconds; None: it hangs, and goes on."""
+        """An attempt has failed, and is retried after `pause` seconds.
+
+        None means that it hangs and is still running.
+        """
         ...
 
     def pruned(self, removed: Sequence[str], spans: Spans) -> None:
-        """The place was pruned."""
+        """The destination has been pruned."""
         ...
 
     def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
-        """A chore has failed, which stops no backup; None: it works."""
+        """A chore has failed, or is healthy if `error` is None. A failed chore does not stop the backups."""
         ...
 
 
 class Series:
-    """The backups of one cluster to one place."""
+    """The periodic backups of one cluster to one destination."""
 
     def __init__(
         self,
@@ -76,12 +80,13 @@ class Series:
         scheduled: bool = False,
         place: str = "",
     ) -> None:
-        """`scheduled`: it runs in the controller, so whatever an earlier controller has begun is given up.
+        """`scheduled` means that the series runs in the controller, so earlier controllers' attempts are abandoned.
 
-        `place`: the id that the place must have. By default it is the one that the place has first.
+        `place` is the id that the destination must have. By default it is the id found when the destination is first
+        opened.
         """
         self.is_advancing = False
-        """Whether an attempt is under way, gets on, and the place answers."""
+        """Whether an attempt is running and making progress, and the destination responds."""
         self._is_resting = False
         self._terms = terms
         self._is_due = False
@@ -108,12 +113,15 @@ class Series:
 
     @property
     def full_stuck_seconds(self) -> float | None:
-        """For how long the full backup beside the others has failed or stalled without storing a file."""
+        """How long the concurrent full backup has been failing or stalled without storing a file."""
         since = self._full.failing_since
         return None if since is None else self._now() - since
 
     def change(self, terms: Terms) -> None:
-        """Follow other terms from now on. A new interval begins with a backup, which has changes kept for so long."""
+        """Apply new parameters.
+
+        A new interval triggers a backup, which makes the cluster retain changes long enough.
+        """
         if terms.every != self._terms.every:
             self._is_due = True
             self._changed.send()
@@ -122,7 +130,9 @@ class Series:
         self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
-        """Make only the backups that somebody asks for, and no chores, as the place may soon be another cluster's."""
+        """Pause or resume. While paused, only on-demand backups run, as another cluster may soon own the
+        destination.
+        """
         if is_resting != self._is_resting:
             self._is_resting = is_resting
             for chore in self._chores if is_resting else ():
@@ -130,7 +140,7 @@ class Series:
             self._changed.send()
 
     async def now(self) -> Backup:
-        """Have `run` make another attempt as soon as it can, and return its backup. Raises the attempt's error."""
+        """Make `run` start an attempt as soon as possible, and return its backup. Raises the attempt's error."""
         wish: _Wish = asyncio.get_running_loop().create_future()
         self._wishes.append(wish)
         self._changed.send()
@@ -164,7 +174,7 @@ class Series:
                     if isinstance(error, StorageError) and self._archive and self._terms.keep and not self._is_resting:
                         self._pruning.begin(partial(self._make_room, self._archive))
                 else:
-                    if self._failures:  # pruning may have failed for the same cause
+                    if self._failures:  # pruning may have failed for the same reason
                         self._pruning.start_over()
                     self._failures = 0
                     self._listener.made(backup, _sound_spans(archive, survey))
@@ -212,14 +222,15 @@ class Series:
         return archive, backup, await archive.remembered()
 
     async def _opened(self) -> Archive:
-        """The archive. It is opened anew after a failure. Raises 58P01 if the destination is not the same place.
+        """Return the archive, reopening it after a failure. Raises 58P01 if the destination's id has changed.
 
-        A folder whose mount is missing looks like a new place. Backups there would be lost with this machine.
+        A folder whose mount is missing looks like a new destination. Backups written there would be lost with this
+        machine.
         """
         if self._archive is not None and await self._archive.has_old_keys():
             self._archive = None
             self._is_open.clear()
-            await cancel_all([self._key_watch, *(chore.task for chore in self._chores)])  # they write with the old key
+            await cancel_all([self._key_watch, *(chore.task for chore in self._chores)])  # they use the old key
         known = self._archive
         if known is not None and not self._failures and await known.is_there():
             return known
@@ -230,9 +241,9 @@ class Series:
                 return known
             raise self._not_the_place(error.message) from error
         if self._place not in ("", archive.header.place):
-            raise self._not_the_place("the destination holds other backups than before")
+            raise self._not_the_place("the destination holds different backups than before")
         if known is not None and known.header == archive.header:
-            return known  # it remembers the manifests
+            return known  # it has the manifests cached
         self._archive, self._place = archive, archive.header.place
         self._is_open.set()
         self._listener.opened(self._place)
@@ -241,7 +252,7 @@ class Series:
         return archive
 
     async def _watch_keys(self, archive: Archive) -> None:
-        """Have a backup made when the key file changes. It begins to use a new key, or shows that the file is wrong."""
+        """Trigger a backup when the key file changes. It starts using a new key, or reveals that the file is wrong."""
         while True:
             await unpatched.sleep(KEY_FILE_SECONDS)
             if await archive.has_old_keys():
@@ -250,17 +261,17 @@ class Series:
 
     def _not_the_place(self, message: str) -> QueryError:
         anew = "RESET backup.destination and set it again" if self._scheduled else "start the command again"
-        return QueryError(message, "58P01", hint=f"A mount may be missing. To begin anew there, {anew}.")
+        return QueryError(message, "58P01", hint=f"A mount may be missing. To start over at this destination, {anew}.")
 
     async def _watch(self, pace: Pace) -> None:
-        """Report a place that does not answer, and an attempt that does not get on, until cancelled."""
+        """Report an unresponsive destination or a stalled attempt, until cancelled."""
         while True:
             await unpatched.sleep(PROBE_SECONDS)
             probe = spawn(self._probe())
             try:
                 await asyncio.wait({probe}, timeout=ANSWER_SECONDS)
                 if not probe.done():
-                    self._report(StorageError(f"the place has not answered for {ANSWER_SECONDS:.0f} s"))
+                    self._report(StorageError(f"the destination has not responded for {ANSWER_SECONDS:.0f} s"))
                 await probe
                 if (stall := pace.stall()) is not None:
                     raise stall
@@ -271,7 +282,7 @@ class Series:
                 probe.cancel()
 
     async def _probe(self) -> None:
-        await self._is_open.wait()  # until then the attempt's own first request is the probe
+        await self._is_open.wait()  # until then, the attempt's own first request serves as the probe
         assert self._archive is not None, "opened"
         await self._archive.place.get(HEADER)
 
@@ -280,10 +291,10 @@ class Series:
         self._listener.failed(error, None)
         _answer(self._wishes, error)
 
-    # ---- beside the backups ----------------------------------------------------------------------
+    # ---- chores ----------------------------------------------------------------------------------
 
     def _tell_damage(self, archive: Archive, survey: Survey) -> None:
-        """Tell of damage when it is found, and for as long as the newest backup depends on it."""
+        """Report corruption when it is first found, and for as long as the newest backup depends on it."""
         new, self._unusable = sorted(survey.unusable.keys() - self._unusable), set(survey.unusable)
         if new:
             self._listener.chore_ended(CHAIN, StorageError(survey.unusable[new[0]], "XX001"))
@@ -292,12 +303,12 @@ class Series:
         self._listener.chore_ended(CHAIN, next(errors, None))
 
     def _begin_chores(self, archive: Archive, newest: Backup) -> None:
-        """The newest backup has just shown that the place is still this cluster's."""
+        """Start the chores. The newest backup has just proved that this cluster still owns the destination."""
         self._full.begin(partial(self._finish_full, archive, newest))
         since = pruned_before(self._terms, newest.time_us, self._wall_us())
         self._pruning.begin(partial(self._prune, archive, since))
         rest = merging.REST_IN_A_NODE if self._scheduled else 0.0
-        self._merging.begin(partial(merging.merge, archive, rest))  # one that is under way also takes the new backups
+        self._merging.begin(partial(merging.merge, archive, rest))  # a running merge picks up new backups too
 
     async def _finish_full(self, archive: Archive, newest: Backup) -> None:
         pace = Pace()
@@ -316,7 +327,7 @@ class Series:
             self._listener.made(backup, _sound_spans(archive, await archive.remembered()))
 
     async def _make_room(self, archive: Archive) -> None:
-        """Prune after a failed backup, because the place may be full. Each store has other words for that."""
+        """Prune after a failed backup, in case the destination is full. Every store reports that differently."""
         backups, name = (await archive.recent()).usable, archive.header.place
         hold = (scheduled_protection(name) if self._scheduled else f"{name}+") + archive.token()
         held = await self._cluster.hold(hold)
@@ -331,7 +342,7 @@ class Series:
 
 
 def _sound_spans(archive: Archive, survey: Survey) -> Spans:
-    """The times that can be restored without a backup in which damage was found."""
+    """Return the time ranges that can be restored without a backup that is known to be corrupt."""
     damaged, lost = archive.damaged, set[str]()
     for backup in survey.usable:
         if backup.folder in damaged or backup.base in lost:
@@ -340,7 +351,7 @@ def _sound_spans(archive: Archive, survey: Survey) -> Spans:
 
 
 def spans_of(backups: Sequence[Backup]) -> Spans:
-    """The times that some backups can restore."""
+    """Return the time ranges that the backups can restore."""
     timeline = timeline_of(backups)
     return tuple((timeline.time_of(first), timeline.time_of(last)) for first, last in moments(backups))
 

@@ -1,9 +1,10 @@
-"""A standby takes over the primary's stored login and audit rules, unless it has its own.
+"""Copies the primary's stored login and audit rules to a standby, unless the standby has its own.
 
     s standby rules    the primary's values as of the last step
 
-A setting is the standby's own if its stored value differs from the primary's last one, or if a configuration file
-sets it. The rules commit and reach every process before their step does, so no row is visible under older rules.
+A setting counts as the standby's own if its stored value differs from the primary's last value, or if a configuration
+file sets it. The rules commit and reach every process before their step commits, so no row is ever visible under older
+rules.
 """
 
 from __future__ import annotations
@@ -36,17 +37,17 @@ log = logging.getLogger("shardforge.standby")
 
 
 def rules_in(row: bytes | None) -> dict[str, str]:
-    """The login and audit rules in a cluster's row of settings."""
+    """Extract the login and audit rules from a cluster's settings row."""
     return {name: value for name, value in settings_in(row).items() if name.startswith(_PREFIXES)}
 
 
 async def are_unknown(coordinator: Coordinator) -> bool:
-    """Whether a step needs the primary's rules although they have not changed. Raises DatabaseError."""
+    """Whether a step must read the primary's rules even if they have not changed. Raises DatabaseError."""
     return coordinator.cluster_version >= _SINCE and await _last_rules(coordinator) is None
 
 
 async def _last_rules(coordinator: Coordinator) -> dict[str, str] | None:
-    """The primary's rules as of the last step; None if no step has taken them. Raises DatabaseError."""
+    """Return the primary's rules as of the last step, or None if none were copied yet. Raises DatabaseError."""
     row = await coordinator.read_latest(_TAKEN)
     return None if row is None else _decoder.decode(row)
 
@@ -54,7 +55,7 @@ async def _last_rules(coordinator: Coordinator) -> dict[str, str] | None:
 def _merged(
     stored: Mapping[str, str], before: Mapping[str, str], rules: Mapping[str, str], configured: Collection[str]
 ) -> dict[str, str]:
-    """The standby's settings after the primary's rules have changed from `before` to `rules`."""
+    """Return the standby's settings after the primary's rules have changed from `before` to `rules`."""
     own = {name: value for name, value in stored.items() if before.get(name) != value}
     return {name: value for name, value in rules.items() if name not in configured} | own
 
@@ -62,9 +63,9 @@ def _merged(
 async def take_rules(
     instance: Instance, changed: dict[str, str] | None, check: Callable[[Transaction], Awaitable[object]]
 ) -> None:
-    """Store the primary's rules, and return when every process has them. Raises DatabaseError.
+    """Store the primary's rules, and wait until every process has them. Raises DatabaseError.
 
-    `changed`: None if the step does not have them. `check` raises if the step was overtaken.
+    `changed` is None if the step does not include the rules. `check` raises if the step has been superseded.
     """
     coordinator, config, defaults = instance.store.coordinator, instance.live.under({}), Config()
     if coordinator.cluster_version < _SINCE:  # a controller of the previous release would miss later changes

@@ -1,12 +1,13 @@
-"""The work of a standby's step, and of its promotion.
+"""Applies the steps of a standby, and carries out its promotion.
 
-    first step     the rows land as files, which nobody can name  ->  one transaction with the catalog
-    later steps    many rows that no query reads yet land as files  ->  one transaction:
+    first step     ingest the rows as files, still invisible  ->  one transaction with the catalog
+    later steps    ingest many rows that no query reads yet as files  ->  one transaction:
                    other changed rows  ->  definitions  ->  table locks  ->  (access rules)  ->  the record
-    comparison     the purge ends  ->  the same transaction, with the differing rows  ->  the purge ends
+    comparison     wait for the purge  ->  the same transaction, with the differing rows  ->  wait for the purge
 
-Each transaction first claims the *turn*, so those of two controllers never overlap, and rows need no locks.
-The record is locked last, because a promotion may be asked for while a large step is written.
+The code calls the ingestion of files before a step's commit *landing*. Each transaction first locks one key (`_TURN`),
+so the transactions of two controllers never overlap, and rows need no locks. The record is locked last, because a
+promotion may be requested while a large step is being written.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ _TURN: Final = meta_key("standby", "turn")
 _ROWS: Final = [(KEY_SPACE_START, META_START)]
 _SETTINGS: Final = (codec.SETTINGS_KEY, prefix_end(codec.SETTINGS_KEY))
 _DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX)), _SETTINGS])
-"""Slots are only kept aside, so that a promotion can name them."""
+"""The key spans of a step's metadata. Slots are only stored aside, so that a promotion can list them."""
 _POLL_SECONDS: Final = 0.1
 
 log = logging.getLogger("shardforge.standby")
@@ -86,7 +87,7 @@ Parts = AsyncGenerator[Versions]
 
 
 class Applier:
-    """Writes the steps of a standby. Its methods raise DatabaseError, and may then be called again."""
+    """Applies the steps of a standby. Its methods raise DatabaseError, and can then be retried."""
 
     def __init__(self, instance: Instance, on_progress: Callable[[], None]) -> None:
         assert instance.workers is not None, "a member has workers"
@@ -100,7 +101,10 @@ class Applier:
         self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
 
     async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
-        """Take the standby from its record to the step's moment. `usable` are the backups at the place."""
+        """Advance the standby from its record to the step's timestamp.
+
+        `usable` are the destination's usable backups.
+        """
         if record.stage is Stage.PURGING:
             await self._wait_for_purge()
         if step.doubt is not None:
@@ -120,7 +124,7 @@ class Applier:
             tables, read = await unreadable_tables(self._catalog, definitions)
             plan = plan_of(tables)
             keys = await run_preemptible(Keys, plan.tables, Numbers({}), read)
-            if any(map(keys.key, await changes.sample(keys.spans))):  # else they are fewer than a block's rows
+            if any(map(keys.key, await changes.sample(keys.spans))):  # else they fill less than a block
                 record = await self._begin_ahead(record, step, tables, definitions)
                 await self._land(changes, plan, keys, record)
                 rows = _not_landed(rows, keys)
@@ -140,7 +144,7 @@ class Applier:
         definitions = await _gathered(_as_versions(state, _DEFINITIONS))
         if record.stage in (Stage.LANDING, Stage.ABANDONED):
             record = await self._end_landing(record)
-        await self._wait_for_purge()  # the state may still have a table that the standby's history has dropped
+        await self._wait_for_purge()  # the backup may still have a table that the standby's history has dropped
         tables = await run_preemptible(lambda: list(tables_in(definitions)))
         await self._commit_step(record, step, differences(self._catalog, state, tables), definitions, [])
 
@@ -162,7 +166,7 @@ class Applier:
         return await transact(self._coordinator, begin)
 
     async def _check_unused(self) -> None:
-        """Rows of this cluster's own past could have the numbers of the primary's tables."""
+        """Check that the cluster has no rows of its own, whose table numbers could collide with the primary's."""
         await self._catalog.catch_up()
         check_empty(self._catalog)
         if any(await stored_rows(self._coordinator, codec.DROPPED_PREFIX, PLANS_PREFIX)):
@@ -180,12 +184,12 @@ class Applier:
             return record
 
         record = await transact(self._coordinator, begin)
-        # An intent of the step before would hide the newer version that a file brings.
+        # An unresolved intent of the previous step would hide the newer version in an ingested file.
         await self._history.is_applied(await self._coordinator.oracle.next())
         return record
 
     async def _end_landing(self, before: Record) -> Record:
-        """Return when no more files can arrive. A comparison would not see those of a landing that was given up."""
+        """Abandon the ingestion and wait until no more files can arrive, because a comparison would miss late ones."""
 
         async def end(transaction: Transaction) -> Record:
             await transaction.claim(_TURN)
@@ -235,12 +239,12 @@ class Applier:
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             still(await read_record(self._coordinator))
-            transaction.writes.rewrites = True  # no lock names the versions that become garbage
+            transaction.writes.rewrites = True  # no locks record which versions become garbage
             async with aclosing(rows) as parts:
                 async for part in parts:
-                    transaction.put_all(list(part.items()), ())  # nobody else writes at a standby
+                    transaction.put_all(list(part.items()), ())  # a standby has no other writers
                     await transaction.stream()
-                    self._on_progress()  # a comparison may read only the standby's rows for a long time
+                    self._on_progress()  # a comparison may spend a long time reading only the standby's rows
             named = definitions | {LANDED: None} if before.landing > before.applied else definitions
             changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=is_whole)
             await lock_changed(self._instance, owner, changes)
@@ -254,7 +258,7 @@ class Applier:
         await self._publish(write)
 
     async def promote(self, before: Record, positions: Versions, error: str) -> None:
-        """End the standby where it is. `positions` are rows of sequences that go on further ahead."""
+        """Promote the standby at its current state. `positions` are the rows of sequences that must skip ahead."""
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             if await read_record(self._coordinator) != before:
@@ -280,7 +284,7 @@ class Applier:
         async def commit(changes: list[Change]) -> None:
             try:
                 await self._catalog.publisher.commit(transaction, changes)
-            finally:  # readers stay out until the outcome is known
+            finally:  # block readers until the outcome is known
                 while transaction.undecided:
                     await self._instance.clock.sleep(_POLL_SECONDS)
                 locks.release_all(owner)
@@ -288,7 +292,7 @@ class Applier:
         try:
             await transaction.claim(_TURN)
             changes = await write(transaction, owner)
-        except Exception, asyncio.CancelledError:  # also a mistake of ours must not keep the turn
+        except Exception, asyncio.CancelledError:  # release the lock on `_TURN` even after a bug
             locks.release_all(owner)
             await transaction.rollback()
             raise
@@ -301,19 +305,22 @@ def _overtaken() -> TransactionError:
 
 
 def _unmoved(record: Record | None, before: Record) -> Record:
-    """Raises: 40001 if another controller has taken a step, or an operator has chosen other backups."""
+    """Raise 40001 if another controller has applied a step, or an operator has selected other backups."""
     if record is None or _basis(record) != _basis(before):
         raise _overtaken()
     return record
 
 
 def _basis(record: Record) -> tuple[object, ...]:
-    """All that a step relies on."""
+    """Return the fields of the record that a step depends on."""
     return record.stage, record.applied, record.landing, record.witness, record.place, record.cluster, record.resync
 
 
 async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
-    """The tables of markers that have come and gone within a step. A merged backup may have their rows."""
+    """Return the tables of drop markers that were created and removed within a step.
+
+    A merged backup may contain their rows.
+    """
     start = codec.DROPPED_PREFIX
     if not any(key.startswith(start) and row is None for key, row in definitions.items()):
         return []
@@ -322,17 +329,17 @@ async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
 
 
 async def _settings_at(archive: Archive, step: Step) -> Versions:
-    """The primary's row of settings, for a standby that an earlier release has begun."""
+    """Read the primary's settings row, for a standby that an earlier release set up."""
     try:
         state = await State.find(archive, step.at)
         return {codec.SETTINGS_KEY: None} | await _gathered(_as_versions(state, [_SETTINGS]))
-    except DatabaseError as error:  # the step itself needs none of the earlier backups, and the next one retries
+    except DatabaseError as error:  # the step itself needs no earlier backup, and the next step retries
         log.warning("the primary's login and audit rules cannot be read: %s", error)
         return {}
 
 
 async def _not_landed(rows: Parts, landed: Keys) -> Parts:
-    """The changes that files have not brought. A file has no deletions."""
+    """Yield the changes that were not ingested as files. Files contain no deletions."""
     async with aclosing(rows) as parts:
         async for part in parts:
             yield {key: row for key, row in part.items() if row is None or landed.key(key) is None}

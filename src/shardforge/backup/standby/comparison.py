@@ -1,4 +1,4 @@
-"""The differences between a standby's rows and the state of a backup. Both are read once, in key order."""
+"""Computes the differences between a standby's rows and a backup's state, reading each once in key order."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
 
 
 async def differences(catalog: CatalogStore, state: State, tables: list[Table]) -> AsyncGenerator[Versions]:
-    """The writes that make this cluster's rows those of a state, which has these tables.
+    """Yield the writes that make this cluster's rows equal to a state, which has the given tables.
 
-    The rows of tables that go are left to the purge. Rows that no table names are deleted: a recovered shard may be
-    ahead of the catalog.
+    The rows of dropped tables are left to the purge. Rows that belong to no table are deleted, because a recovered
+    shard may be ahead of the catalog.
     """
     keys = await run_preemptible(Keys, plan_of(tables).tables, Numbers({}))
     going = await _going(catalog, tables)
@@ -53,7 +53,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
 
 
 async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
-    """The rows in parts, each with the end of its span. The spans cover all keys."""
+    """Yield the rows in batches, each with the end of its span. Together the spans cover all keys."""
     async with aclosing(state.rows([(KEY_SPACE_START, META_START)])) as parts:
         async for rows in parts:
             if rows:
@@ -62,7 +62,7 @@ async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
 
 
 async def _going(catalog: CatalogStore, staying: list[Table]) -> Keys:
-    """The keys of the indexes that the standby has, and that none of some tables names."""
+    """Return the keys of the standby's indexes that do not belong to any of the `staying` tables."""
     hidden, _ = await unreadable_tables(catalog, {})
     landed = await landed_row(catalog)
 

@@ -1,4 +1,4 @@
-"""The table locks of a standby's step. Readers that hold them up for too long are ended, as in PostgreSQL."""
+"""Acquires the table locks for a standby's step. As in PostgreSQL, readers that block it too long are terminated."""
 
 from __future__ import annotations
 
@@ -23,24 +23,27 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 GRACE_SECONDS: Final = 10.0
-"""How long a step waits for readers. New readers of its tables wait behind it meanwhile."""
+"""How long a step waits for readers. Meanwhile, new readers of its tables queue behind it."""
 _AGAIN_SECONDS: Final = 0.5
 _UNREAD: Final = ("version", "comment", "column_comments", "acl", "column_acls")
-"""The fields of all relations whose change disturbs no reader. A change of a field that is not named here does."""
+"""The fields of any relation that can change without affecting readers. A change of any other field is a conflict."""
 _GROWING: Final = (
     *("indexes", "foreign_keys", "triggers", "partitions"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
 )
-"""The same for a table that has lost none of its parts. A CHECK is not among them, because plans rely on it."""
+"""Further such fields of a table that has lost none of its parts.
+
+CHECK constraints are not included, because plans rely on them.
+"""
 
 log = logging.getLogger("shardforge.standby")
 
 
 async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[Change]) -> None:
-    """Return when nobody uses the relations whose change a reader cannot bear (rule R7).
+    """Lock the relations whose changes conflict with readers, waiting until none is in use (rule R7).
 
-    The same holds for the databases that go or get other names. Other changes need only the catalog's mark (rule R9),
-    because a standby has no writers.
+    Databases that are dropped or renamed are locked too. Other changes need only the catalog's mark (rule R9), because
+    a standby has no writers.
     """
     catalog = instance.catalog
     oids: set[int] = set()
@@ -72,14 +75,14 @@ async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[C
         acquiring.result()
     finally:
         await cancel_all([acquiring])
-    for name in closed:  # logins wait for the lock
+    for name in closed:  # new logins wait for the lock
         while users := await Backends(instance).users_of(name):
             await _end(instance, users)
             await instance.clock.sleep(_AGAIN_SECONDS)
 
 
 def is_borne(old: Descriptor, new: Descriptor | None) -> bool:
-    """Whether a reader may go on with a relation's old descriptor, as it does during the same DDL elsewhere. PURE."""
+    """Whether a reader can keep using a relation's old descriptor, as it can during the same DDL on a primary. PURE."""
     if isinstance(old, Table) and isinstance(new, Table):
         if not (_parts(old) <= _parts(new) and all(index in _read_indexes(new) for index in _read_indexes(old))):
             return False
@@ -91,14 +94,14 @@ def is_borne(old: Descriptor, new: Descriptor | None) -> bool:
 
 
 def _parts(table: Table) -> set[int]:
-    """The oids of what belongs to a table, without its indexes. A dump fails if one of them goes while it runs."""
+    """Return the oids of a table's parts, except its indexes. A dump fails if one is dropped while it runs."""
     named: list[ForeignKey | Trigger] = [*table.foreign_keys, *table.triggers]
     children = () if table.inheritance is None else table.inheritance.children
     return {*(part.oid for part in named), *table.partitions, *children}
 
 
 def _read_indexes(table: Table) -> list[Index]:
-    """The indexes that queries read, without what only describes them."""
+    """Return the indexes that queries read, without their purely descriptive fields."""
     plain = (index for index in table.indexes if index.state == "public")
     return [replace(index, name="", comment=None, clustered=False, options=(), parent=0) for index in plain]
 
@@ -115,5 +118,5 @@ async def _end(instance: Instance, process_ids: Iterable[int]) -> None:
     backends = Backends(instance)
     for process_id in process_ids:
         if (identity := await backends.identify(process_id)) is not None:
-            log.warning("session %s is ended: it uses an object that the primary has changed", process_id)
+            log.warning("terminating session %s: it uses an object that the primary has changed", process_id)
             await backends.interrupt(process_id, identity, terminate=True)

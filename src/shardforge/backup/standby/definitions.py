@@ -1,12 +1,12 @@
-"""What the first cluster's rows of the meta shard become on a standby.
+"""Translates the primary's meta shard rows into those of a standby.
 
-Descriptors, sequences and the oid counter are taken over. Some rows name stored data that no reader of the standby may
-see: temporary objects, the markers of DDL that fills or has dropped a storage, and the plans of restores. The standby
-keeps these rows aside, where the purge does not look. The counter of transactions' numbers waits there too.
+Descriptors, sequences and the oid counter are copied. Some rows refer to stored data that the standby's readers must
+not see: temporary objects, the markers of DDL that is filling or has dropped a storage, and restore plans. The standby
+stores these rows *aside*, under a prefix that the purge ignores. The transaction id counter is stored there too.
 
-    s standby aside <the first cluster's key>
+    s standby aside <the primary's key>
 
-Invariant: a storage or an index is purged when neither a descriptor nor a row that is aside names it any more.
+Invariant: a storage or an index is purged once neither a descriptor nor an aside row refers to it.
 """
 
 from __future__ import annotations
@@ -42,13 +42,15 @@ from shardforge.versions import NEWEST
 _ASIDE: Final = meta_key("standby", "aside")
 _PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFIX, PLANS_PREFIX, codec.SEQUENCE_PREFIX)
 SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in (*_PREFIXES, COUNTER_KEY))
-"""Where the rows of the meta shard are that a standby reads. All others belong to their cluster."""
+"""The key spans of the meta shard that a standby reads. All other rows are specific to their cluster."""
 LANDED: Final = PLANS_PREFIX
-"""The standby's own row among those that are aside: a plan with the tables whose rows go ahead of a step."""
+"""The key of the one aside row that the standby creates itself: a plan with the tables that are ingested
+before a step.
+"""
 
 
 def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
-    """The tables whose stored rows some rows of the meta shard name. It yields."""
+    """Yield the tables whose stored data the given meta shard rows refer to. Preemptible."""
     for key, value in each(rows.items()):
         if value is None:
             continue
@@ -61,22 +63,22 @@ def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
 
 
 async def put_aside(transaction: Transaction, rows: Versions) -> None:
-    """Note the tables of a moment before their rows are landed, so that none is forgotten if another moment follows."""
+    """Record a state's tables before their rows are ingested, so none leaks if another timestamp is applied instead."""
     naming = (codec.CATALOG_PREFIX, codec.DROPPED_PREFIX, PLANS_PREFIX)
     await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
 
 
 async def take_oids(transaction: Transaction, rows: Versions) -> None:
-    """Raise the oid counter to that among some rows, so that no later table gets the number of rows that land."""
+    """Raise the oid counter to the one in `rows`, so that no later table reuses the number of ingested rows."""
     if (counter := rows.get(codec.OID_COUNTER)) is not None:
         _, ours = await transaction.claim(codec.OID_COUNTER)
         transaction.put(codec.OID_COUNTER, max(counter, ours or counter, key=codec.decode_int))
 
 
 async def unreadable_tables(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Places]:
-    """The tables that have an index which no query reads yet, after some changed rows; and the indexes that one does.
+    """Return the tables with an index that no query reads yet, and those of their indexes that queries do read.
 
-    The table's rows count as its first index.
+    The changed `rows` are taken into account. A table's own rows count as its first index.
     """
     await catalog.catch_up()
     [found] = await stored_rows(catalog.coordinator, _ASIDE)
@@ -93,7 +95,7 @@ def _unreadable(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Pla
 
 
 async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
-    """Note tables before their rows go ahead of a step, so that they are purged if no step ever names them."""
+    """Record tables before their rows are ingested ahead of a step, so they are purged if no step creates them."""
     _, row = await transaction.claim(_ASIDE + LANDED)
     known = list(tables_in({LANDED: row}))
     tables = known + [table for table in tables if table not in known]
@@ -101,18 +103,18 @@ async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
 
 
 async def landed_row(catalog: CatalogStore) -> bytes | None:
-    """The row that `note_landed` has written."""
+    """Return the row that `note_landed` wrote."""
     return await catalog.coordinator.read_latest(_ASIDE + LANDED)
 
 
 async def take_numbers(transaction: Transaction) -> None:
-    """Go on above the first cluster's numbers of transactions, in the transaction that promotes the standby."""
+    """Advance the transaction id counter past the primary's, in the transaction that promotes the standby."""
     counter = await transaction.coordinator.read_latest(_ASIDE + COUNTER_KEY)
     await continue_numbers(transaction, counter, is_promotion=True)
 
 
 async def left_behind(catalog: CatalogStore) -> tuple[str, ...]:
-    """Name the replication slots and subscriptions that are aside. A promoted cluster does not have them."""
+    """Describe the replication slots and subscriptions that are stored aside. A promoted cluster lacks them."""
     slot_rows, described = await stored_rows(catalog.coordinator, _ASIDE + slots.PREFIX, _ASIDE + codec.CATALOG_PREFIX)
     lasting = (slot for _, row in slot_rows if not (slot := slots.decode_slot(row)).temporary)
     objects = await run_preemptible(lambda: [codec.decode_row(row) for _, row in each(described)])
@@ -123,12 +125,12 @@ async def left_behind(catalog: CatalogStore) -> tuple[str, ...]:
 
 
 def plan_of(tables: Iterable[Table]) -> Plan:
-    """The plan of a restore in which every table keeps its numbers."""
+    """Return a restore plan in which every table keeps its numbers."""
     return Plan((), tuple((table, table) for table in tables), {})
 
 
 async def without_unfinished(catalog: CatalogStore) -> Versions:
-    """The changes that end what the first cluster has left unfinished: all that is aside, and half-built indexes."""
+    """Return the changes that remove what the primary left unfinished: all aside rows, and half-built indexes."""
     aside, described = await stored_rows(catalog.coordinator, _ASIDE, codec.CATALOG_PREFIX)
     changed: Versions = {key.removeprefix(_ASIDE): None for key, _ in aside}
     return changed | await run_preemptible(_with_public_indexes, described)
@@ -148,10 +150,10 @@ def _with_public_indexes(rows: list[tuple[bytes, bytes]]) -> Versions:
 async def write_definitions(
     catalog: CatalogStore, transaction: Transaction, rows: Versions, passed: list[Table], *, is_whole: bool
 ) -> list[Change]:
-    """Write what changed rows of `SPANS` mean here, and return the changes to publish.
+    """Translate and write the changed rows of `SPANS`, and return the catalog changes to publish.
 
-    `passed`: tables that may have rows here, although no row names them before or afterwards.
-    `is_whole`: the rows are all that there are.
+    `passed` are tables that may have data here, although no catalog row refers to them before or after the step.
+    `is_whole` means that `rows` is the complete state, and not only the changes.
     """
     if not rows:
         return []
@@ -169,19 +171,19 @@ async def write_definitions(
     await run_preemptible(translation.take, rows, stored)
     writes = translation.writes
     for dropped in await run_preemptible(translation.lost):
-        # An oid of this cluster may be one of the first cluster's too, so a timestamp names the marker.
+        # An oid of this cluster could collide with one of the primary's, so the marker is keyed by a timestamp.
         key = codec.dropped_key(-await coordinator.oracle.next())
         writes[key] = codec.encode_dropped(dropped, coordinator.cluster_version)
     await take_oids(transaction, rows)
     await put_locked(transaction, writes)
     if translation.ahead:
-        await coordinator.oracle.next()  # another controller may have written them later than this one has heard
+        await coordinator.oracle.next()  # another controller may have written them at later timestamps
         catalog.note_unseen(translation.ahead)
     return [*translation.removed, *translation.made]
 
 
 class _Translation:
-    """Turns changed rows of the first cluster into this one's writes and changes. Its methods yield."""
+    """Translates the primary's changed rows into writes and catalog changes. Its methods are preemptible."""
 
     def __init__(
         self, catalog: CatalogStore, aside: Mapping[bytes, bytes], passed: list[Table], *, is_whole: bool
@@ -190,7 +192,9 @@ class _Translation:
         self.removed: list[Change] = []
         self.made: list[Change] = []
         self.ahead: list[int] = []
-        """The storages of new tables whose rows were committed before, so that older snapshots may see a part."""
+        """The storages of new tables whose rows were committed earlier, so that older snapshots could see
+        some of them.
+        """
         self._catalog = catalog
         self._before = aside
         self._aside: Versions = dict(aside)
@@ -198,10 +202,10 @@ class _Translation:
         self._passed = passed
         self._is_whole = is_whole
         self._replaced: list[Table] = []
-        """The tables as rows have named them that change now."""
+        """The tables as described by the old versions of the changed rows."""
 
     def take(self, rows: Versions, stored: Versions) -> None:
-        """Translate the rows. `stored` has this cluster's descriptors under their keys."""
+        """Translate the rows. `stored` holds this cluster's current descriptors, by key."""
         self._aside.update({key: None for key in rows if key in self._before})
         self._replaced += tables_in({key: row for key, row in self._before.items() if key in rows})
         described = {key: codec.decode_row(row) for key in each(stored) if (row := rows[key]) is not None}
@@ -240,7 +244,7 @@ class _Translation:
             for name in old_names:
                 self._names.setdefault(name, None)
             kind = KIND_OF[type(old)]
-            # Objects may have swapped their names. Only these kinds bear that without leaving first.
+            # Objects may have swapped names. Only these kinds support that without being removed first.
             if (
                 new is None
                 or is_other
@@ -256,7 +260,7 @@ class _Translation:
             self.made.append(Change(KIND_OF[type(new)], database, new.id, new))
 
     def _with_own_times(self, database: int, table: Table, filled: set[int]) -> Table:
-        """The table with this cluster's timestamps in place of the first one's (rule R9)."""
+        """Return the table with this cluster's timestamps instead of the primary's (rule R9)."""
         snapshot = self._catalog.snapshot_of(database)
         known = None if snapshot is None else snapshot.table_by_id(table.id)
         if known is None and storage_number(table) in filled:
@@ -264,7 +268,7 @@ class _Translation:
         return replace(table, readable_from={} if known is None else known.readable_from)
 
     def lost(self) -> list[codec.Dropped]:
-        """The stored rows and entries that nothing names after these changes."""
+        """Return drop markers for the rows and index entries that nothing refers to after these changes."""
         living = [change.descriptor for change in self.made if isinstance(change.descriptor, Table)]
         living += tables_in(self._aside)
         if _places(self._replaced) <= _places(living):
@@ -286,14 +290,17 @@ class _Translation:
 
 
 def _may_be_other(old: Descriptor, new: Descriptor) -> bool:
-    """Whether a changed object is dropped and made anew, because another history may have given its oid to another."""
-    if isinstance(old, Role):  # that ends its sessions
+    """Whether to drop and recreate a changed object, because another history may have reused its oid."""
+    if isinstance(old, Role):  # dropping a role terminates its sessions
         return old.name != new.name
     return not isinstance(old, Database | Schema)
 
 
 def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:
-    """A table for a marker that leaves some guards alone. REINDEX replaces a constraint's index, but not its guards."""
+    """Return the table for a drop marker that spares the given guard keys.
+
+    REINDEX replaces a constraint's index, but not its guards.
+    """
     storage = storage_number(table)
     indexes = tuple(
         replace(index, deferrable=False, exclusion=()) if (storage, index.constraint_oid) in guards else index
@@ -303,12 +310,12 @@ def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:
 
 
 def _places(tables: list[Table], counts: Callable[[Index], bool] = lambda _: True) -> set[tuple[int, int]]:
-    """The numbers by which keys name each index of some tables."""
+    """Return the (storage number, index number) that identifies each index of the tables in keys."""
     return {(storage_number(table), index.number) for table in each(tables) for index in table.indexes if counts(index)}
 
 
 def _private_oids(changed: list[Descriptor], aside: Versions) -> set[int]:
-    """The oids of all that only the first cluster can use: temporary objects, and subscriptions."""
+    """Return the oids of the objects that only the primary can use: temporary objects and subscriptions."""
     known = [codec.decode_row(row)[1] for key, row in aside.items() if row and key.startswith(codec.CATALOG_PREFIX)]
     objects = [*changed, *known]
     temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
@@ -321,7 +328,7 @@ def _private_oids(changed: list[Descriptor], aside: Versions) -> set[int]:
 
 
 def _shown(found: Descriptor, private: set[int]) -> Descriptor | None:
-    """An object without its links to private ones; None if it is private, or a part of such an object."""
+    """Return an object without its links to private objects, or None if it is private or part of a private one."""
     if not private or isinstance(found, Database):
         return found
     if found.id in private:

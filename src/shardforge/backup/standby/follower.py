@@ -1,6 +1,6 @@
-"""The controller's work on a standby: it looks for backups, applies them, and carries out a promotion.
+"""The controller's job on a standby: it polls for backups, applies them, and carries out a promotion.
 
-It keeps nothing that the next controller would miss, because each step begins at the record.
+It has no state that the next controller would need, because every step starts from the standby's record.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 LOOK_SECONDS: Final = 1.0
-"""How often the follower looks at the record, and on a standby at the place."""
+"""The interval at which the follower polls the record and, on a standby, the destination."""
 FORGET: Final = Method("standby.forget", NOTHING, NOTHING)
-"""Has a process give up the numbers that it reserved before its cluster was a standby."""
+"""Makes a process discard the numbers that it reserved before its cluster became a standby."""
 
 _Orders = tuple[object, ...]
 
@@ -53,7 +53,7 @@ log = logging.getLogger("shardforge.standby")
 
 
 class Follower:
-    """One process's part in following. `job` is the controller's."""
+    """The follower of one process. Its `job` runs only on the controller."""
 
     def __init__(self, instance: Instance, open_archive: OpenFollowed) -> None:
         self._instance = instance
@@ -62,26 +62,26 @@ class Follower:
         self._applier = Applier(instance, self._note_progress)
         self._opened: tuple[tuple[str, str], Archive] | None = None
         self._is_doubted = False
-        """Whether the place has failed since it was opened. It or the key file may have been replaced."""
+        """Whether the destination has failed since it was opened. If so, it or the key file may have been replaced."""
         self._failures = Failures()
         self._orders: _Orders | None = None
-        """What the operator wanted when those attempts failed."""
+        """The operator's requests at the time of those failures."""
         self._position = b""
-        """How far a landing was then."""
+        """The ingestion position at the time of those failures."""
         self._lost_place = ""
-        """Why `promote --now` goes on without the place; empty: it does not."""
+        """The reason why `promote --now` proceeds without the destination. Empty if it does not."""
         self._damaged: dict[str, Damage] = {}
-        """The backups that are left out, by their folders. The next controller finds them again."""
+        """The corrupt backups that are skipped, keyed by folder. The next controller rediscovers them."""
         self._doubt: Doubt | None = None
-        """Why the present step is a comparison."""
+        """The reason why the current step is a comparison."""
         self._succeeded_ns: int | None = None
-        """When it has last made progress, or has begun to try."""
+        """The time of the last progress, or of the first attempt."""
         self._coordinator.membership.calls.answer(FORGET, self._forget)
 
     def activity(self, record: Record) -> Activity:
-        """What the status adds to the record. Only the controller's follower knows it."""
+        """Return the status information that is not in the record. Only the controller's follower has it."""
         now_ns = self._instance.clock.monotonic_ns()
-        if self._succeeded_ns is None:  # the job may never get as far as its first attempt
+        if self._succeeded_ns is None:  # the job may never reach its first attempt
             self._succeeded_ns = now_ns
         return Activity(self._own_doubt(record) or self._doubt, (now_ns - self._succeeded_ns) / 1e9)
 
@@ -95,7 +95,7 @@ class Follower:
         self._instance.catalog.forget_reserved()
 
     def job(self) -> Job:
-        """The job that follows whenever the cluster is a standby."""
+        """Return the job that applies backups whenever the cluster is a standby."""
         return Job("standby", Lifetime.CONTROLLER, self._round, self._pause, at_once=True, end=self._end)
 
     async def _round(self) -> None:
@@ -106,7 +106,7 @@ class Follower:
         self._orders = self._doubt = self._succeeded_ns = None
 
     async def _pause(self) -> None:
-        """Wait for the next attempt. The pause grows with the failures, but no operator waits for it."""
+        """Wait for the next attempt. The backoff grows with each failure, but an operator's request cuts it short."""
         await self._instance.clock.sleep(LOOK_SECONDS)
         for _ in range(1, self._failures.pause_seconds):
             record = self._seen_record()
@@ -115,7 +115,7 @@ class Follower:
             await self._instance.clock.sleep(LOOK_SECONDS)
 
     def _seen_record(self) -> Record | None:
-        """The record in this process's replica. Reading it there takes no timestamp, which would wake the cluster."""
+        """Read the record from this process's replica. This needs no timestamp, so it does not wake an idle cluster."""
         leader = self._coordinator.router.shard_of(RECORD_KEY).local
         rows = () if leader is None else leader.applied.newest_in(RECORD_KEY, prefix_end(RECORD_KEY))
         return next((record_in(row) for _, row in rows), None)
@@ -125,7 +125,7 @@ class Follower:
         return record is not None and record.forfeits
 
     async def _advance(self) -> bool:
-        """Take one step, or end a promotion. Return whether more may be done at once."""
+        """Apply one step, or complete a promotion. Returns whether there may be more to do immediately."""
         if self._succeeded_ns is None:
             self._note_progress()
         record = await read_record(self._coordinator)
@@ -133,7 +133,7 @@ class Follower:
             return False
         if _orders(record) != self._orders:
             self._orders, self._failures, self._lost_place = _orders(record), Failures(), ""
-            self._damaged = {}  # the operator may have mended a backup
+            self._damaged = {}  # the operator may have repaired a backup
         if record.position != self._position:
             self._position, self._failures = record.position, Failures()
         try:
@@ -157,19 +157,20 @@ class Follower:
             return await self._go_on(archive, await self._survey(archive, record), record)
         except UnreadableError as error:
             backup = next((one for one in readable(await archive.survey()) if one.folder == error.folder), None)
-            if backup is None:  # it is merged or pruned, or the survey leaves it out by now
+            if backup is None:  # it was merged or pruned, or the survey now skips it
                 return True
             if not is_damaged(backup, error, await archive.place.names(backup.id)):
                 raise
-            log.warning("backup %s is left out: %s", error.folder, error.message)
+            log.warning("backup %s is skipped: %s", error.folder, error.message)
             self._damaged[error.folder] = Damage(error.message, self._instance.clock.monotonic_ns())
             return True
 
     async def _survey(self, archive: Archive, record: Record) -> Survey:
-        """List only the newest backups, as long as each begins just where the standby is.
+        """List only the newest backups, as long as each one starts exactly where the standby is.
 
-        Otherwise earlier folders matter too: a full backup ends long after later ones, and the witness may be gone.
-        A proof that rests on the witness's backup needs the whole place, because any backup of its chain may be gone.
+        Otherwise earlier folders matter too: a full backup finishes long after later ones, and the witness's backup may
+        be gone. A proof that depends on the witness's backup needs a complete listing, because any backup in its chain
+        may be gone.
         """
 
         def step_in(survey: Survey) -> Step | None:
@@ -195,7 +196,7 @@ class Follower:
             record = replace(record, newest=last.until, newest_us=last.time_us)
         step = next_step(offer, record, self._instance.clock.wall_us(), self._own_doubt(record))
         if step is not None and step.doubt is not None and step.doubt is not self._doubt:
-            log.warning("all rows are compared with backup %s, because %s", step.backup.id, step.doubt.value)
+            log.warning("comparing all rows with backup %s, because %s", step.backup.id, step.doubt.value)
         self._doubt = None if step is None else step.doubt
         if step is not None:
             await self._take(archive, survey, record, step)
@@ -207,39 +208,39 @@ class Follower:
         else:
             obstacle = self._obstacle(survey, offer, record)
             await self._note_error(record, obstacle)
-            self._is_doubted = bool(obstacle) and not await archive.is_there()  # it may have been begun anew
+            self._is_doubted = bool(obstacle) and not await archive.is_there()  # it may have been reinitialized
         self._note_progress()
         return step is not None
 
     def _obstacle(self, survey: Survey, offer: Offer, record: Record) -> str:
-        """Why a standby that has no step is not as far as the backups have been; empty if it is, or will be."""
+        """Return why a standby with no next step is behind the backups. Empty if it is not, or will catch up."""
         doubt = self._own_doubt(record)
         step = next_step(offer, replace(record, delay_seconds=0.0, promoting=False), 0, doubt)
         found = hindrance(survey, offer, record, can_advance=step is not None)
         if found or doubt is None or not doubt.is_break or record.forfeits:
             return found
-        return f"no backup of a moment that the standby may show can be read whole. {RESYNC_HINT}"
+        return f"no recovery point that the standby may use is fully readable. {RESYNC_HINT}"
 
     async def _end_promotion(self, archive: Archive, survey: Survey, offer: Offer, record: Record) -> None:
-        """Promote a standby that has no step left, unless that would give up more than the operator has said."""
+        """Promote a standby that has no steps left, unless that would lose more than the operator has accepted."""
         obstacle, doubt = self._obstacle(survey, offer, record), self._own_doubt(record)
         if not obstacle and (lost := survey.without_manifest(id_of(record.applied))):
             if (await archive.survey(lost[0])).folders.get(lost[0]) != survey.folders[lost[0]]:
-                return  # a listing is no snapshot, and the backup was being finished
+                return  # the backup was being finished during the listing
             obstacle = f"backup {lost[0]} has lost its manifest"
         is_complete = is_at_its_goal(offer.backups, record) and doubt is None and (record.promote_to_us or not obstacle)
         if is_complete or record.forfeits:
             later = [one for one in offer.backups if one.until > record.applied]
-            # The definitions of a later release may not be readable, but a damaged backup is read as far as it can be.
+            # A later release's definitions may be unreadable, but a corrupt backup is read as far as possible.
             known = (one for one in later if one.folder in self._damaged or one.folder not in offer.refused)
             changes = [Changes(archive, one, record.applied, one.until) for one in known]
             positions = await further_positions(self._instance.catalog, changes, self._damaged)
             await self._promote(record, positions, obstacle)
         else:
-            await self._give_up(record, obstacle or "there is no backup of that moment")
+            await self._give_up(record, obstacle or "there is no backup for that time")
 
     async def _take(self, archive: Archive, survey: Survey, record: Record, step: Step) -> None:
-        """Apply a step, unless an operator asks for something else meanwhile."""
+        """Apply a step, unless an operator requests something else in the meantime."""
         catalog, clock = self._instance.catalog, self._instance.clock
         had_passwords = catalog.has_passwords
         applying = spawn(self._applier.apply(archive, survey.usable, record, step))
@@ -247,9 +248,9 @@ class Follower:
             while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
                 seen = self._seen_record()
                 if seen is not None and not is_still_wanted(step, record, seen, clock.wall_us()):
-                    log.info("backup %s is not applied to its end: another moment is wanted", step.backup.id)
+                    log.info("stopped applying backup %s: a different recovery point was requested", step.backup.id)
                     return
-            if (error := applying.exception()) is not None:  # its task has logged a bug already
+            if (error := applying.exception()) is not None:  # if it is a bug, its task has already logged it
                 raise error if isinstance(error, DatabaseError | OSError) else internal_error(error)
         finally:
             await cancel_all([applying])
@@ -259,7 +260,7 @@ class Follower:
             log.warning("the roles and passwords of the primary have replaced those of the standby")
 
     def _forget_damage(self) -> bool:
-        """Let the backups be read again for which that is due, and return whether there are any."""
+        """Allow the corrupt backups that are due for a retry to be read again, and return whether there are any."""
         now_ns = self._instance.clock.monotonic_ns()
         due = [folder for folder, damage in self._damaged.items() if damage.is_due(now_ns)]
         for folder in due:
@@ -267,7 +268,7 @@ class Follower:
         return bool(due)
 
     async def _archive(self, record: Record) -> Archive:
-        """The backups that are followed. They stay the same object where they can, because it knows the manifests."""
+        """Return the followed archive. The same object is reused if possible, because it caches the manifests."""
         name = record.place, record.key_file
         if self._opened is not None and await answer_of(self._opened[1].has_old_keys(), self._forfeits):
             self._opened = None
@@ -279,7 +280,7 @@ class Follower:
         return self._opened[1]
 
     async def _fail(self, record: Record, error: DatabaseError) -> None:
-        """Tell of an error. If it lasts, a promotion is given up. Only `--now` goes on without the place."""
+        """Report an error. A persistent one aborts a promotion, but `--now` proceeds without the destination."""
         lasts = self._failures.add(error, self._instance.clock.monotonic_ns())
         self._is_doubted |= is_of_the_place(error)
         if record.forfeits and lasts and is_of_the_place(error):
@@ -289,13 +290,13 @@ class Follower:
         elif lasts or not is_passing(error):
             await self._note_error(record, error.message)
         else:
-            log.debug("the standby stays where it is for now: %s", error)
+            log.debug("the standby cannot advance for now: %s", error)
 
     async def _give_up(self, record: Record, error: str) -> None:
-        """End a promotion without effect. The standby goes on following, so it can be asked for again."""
+        """Abort a promotion. The standby keeps following, so promotion can be requested again."""
         log.warning("the standby is not promoted: %s", error)
         await self._note(record, partial(replace, promoting=False, promote_to_us=0, promote_now=False, error=error))
-        self._orders = None  # the next promotion begins anew, although it may be asked for in the same words
+        self._orders = None  # reset for the next promotion, even if its request is identical
 
     async def _promote(self, record: Record, positions: Versions, error: str) -> None:
         if (doubt := self._own_doubt(record)) is not None:
@@ -305,7 +306,7 @@ class Follower:
         await self._applier.promote(record, positions, error)
         log.info("the standby is promoted, with the commits up to %s", shown(record.applied_us))
         if error:
-            log.warning("the place may have later commits: %s", error)
+            log.warning("the destination may have later commits: %s", error)
 
     async def _note_error(self, record: Record, error: str) -> None:
         if error != record.error:
@@ -314,7 +315,7 @@ class Follower:
             await self._note(record, partial(replace, error=error))
 
     async def _note(self, known: Record, change: Callable[[Record], Record]) -> None:
-        """Change the record, unless an operator has done so since it was read."""
+        """Update the record, unless an operator has changed it since it was read."""
 
         async def write(transaction: Transaction) -> None:
             record = await locked_record(transaction)

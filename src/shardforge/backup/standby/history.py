@@ -1,7 +1,7 @@
-"""Whether a backup continues the history that a standby has. Without a proof, the standby compares all rows. PURE.
+"""Proves that a backup continues the standby's history. Without a proof, the standby compares all rows. PURE.
 
-The proof rests on `Record.witness`, the end of the last backup from which the standby has taken rows.
-Timestamps count microseconds, so two histories never end a backup at the same one.
+The proof is based on the *witness* (`Record.witness`), the end timestamp of the last backup that the standby took rows
+from. Timestamps have microsecond resolution, so two histories never end a backup at the same one.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from shardforge.ids import Timestamp
 
 
 class Doubt(Enum):
-    """Why a standby compares its rows with a backup. Operators read the values."""
+    """The reasons for a standby to compare its rows with a backup. The values are shown to operators."""
 
-    GAP = "no backup has just the changes since the standby's moment"
+    GAP = "no backup has just the changes since the standby's position"
     UPGRADED = "an earlier release has applied backups without checking their history"
     ASKED = "an operator has asked for it"
     FORKED = "the primary's history does not continue the standby's"
@@ -26,12 +26,12 @@ class Doubt(Enum):
 
     @property
     def is_break(self) -> bool:
-        """Whether the standby may show what the primary does not have, until it has compared."""
+        """Whether the standby may be serving data that the primary does not have, until the comparison is done."""
         return self not in (Doubt.GAP, Doubt.UPGRADED)
 
 
 def own_doubt(record: Record, cluster_id: str) -> Doubt | None:
-    """Why the standby's rows may not be those that its record claims. The id is the standby's."""
+    """Return why the standby's rows may not match its record, if so. `cluster_id` is the standby's."""
     if record.resync:
         return Doubt.ASKED
     if record.verified_as:
@@ -40,12 +40,13 @@ def own_doubt(record: Record, cluster_id: str) -> Doubt | None:
 
 
 def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
-    """The backups that a standby may apply: those of its primary, and of the clusters that have inherited from it."""
+    """Return the backups that a standby may apply: those of its primary, and of the primary's successors."""
     if record.cluster or not backups:
         return _line_of(backups, record.cluster)
     if not record.applied:
         return _line_of(backups, backups[-1].cluster)
-    # It has followed release 0.4.0. After an upgrade the backups go on, but another cluster begins with a full one.
+    # The standby has followed release 0.4.0. An upgraded primary continues its chain, whereas another cluster starts
+    # with a full backup.
     first = next((backup for backup in backups if backup.cluster), None)
     if first is None or (first.full and first.since == first.until):
         return [backup for backup in backups if not backup.cluster]
@@ -53,37 +54,38 @@ def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
 
 
 def _line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
-    """Backups of release 0.4.0 name no cluster, so they may be of any."""
+    """Backups of release 0.4.0 have no cluster id, so they may belong to any cluster."""
     return [backup for backup in backups if not cluster or not backup.cluster or descends(backup, cluster)]
 
 
 def descends(backup: Backup, cluster: str) -> bool:
-    """Whether a backup is of a cluster, or of one that has inherited its data."""
+    """Whether a backup belongs to a cluster, or to one that has inherited its data."""
     return bool(cluster) and cluster in (backup.cluster, *backup.lineage.ancestors)
 
 
 def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
-    """Whether a backup's history has every commit that the standby has.
+    """Whether a backup's history includes every commit that the standby has.
 
-    `listed` are the backups that lead back to a full one. A cluster notices no others when it is admitted to a place.
+    `listed` are the backups whose chains lead back to a full one. A cluster considers no others when it is admitted to
+    a destination.
     """
     witness = record.witness
     if _is_taken_over(backup, record):
         return False
-    may_be_take_over = backup.full and not backup.beside  # release 0.5.0 names no lineage
-    if not witness:  # `own_doubt` has such a record compared, but not before a promotion
+    may_be_take_over = backup.full and not backup.beside  # release 0.5.0 records no lineage
+    if not witness:  # `own_doubt` forces a comparison for such a record, except before a promotion
         return not (may_be_take_over and any(backup.since < one.until <= record.applied for one in listed))
     if remembers(backup, witness):
         return True
     if may_be_take_over:
         return False
-    if backup.overlaps is None:  # release 0.5.0 refuses a cluster that meets its copy's backup, which has to do
+    if backup.overlaps is None:  # release 0.5.0 refuses a cluster that finds its copy's backup; rely on that
         return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
     return _descends_from(backup, witness, listed)
 
 
 def _descends_from(backup: Backup, witness: Timestamp, listed: Sequence[Backup]) -> bool:
-    """Whether a backup remembers another one that remembers the witness, in any number of such steps."""
+    """Whether the manifests lead from a backup to the witness, through any number of intermediate backups."""
     ends = {backup.after, backup.since, *(backup.overlaps or ())}
     for one in sorted(listed, key=lambda one: -one.until):
         if witness < one.until < backup.until and one.until in ends:
@@ -94,8 +96,8 @@ def _descends_from(backup: Backup, witness: Timestamp, listed: Sequence[Backup])
 
 
 def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Doubt:
-    """Why the standby has to compare, if it needs the whole state of a backup."""
-    # A later backup lacks its proof also if the witness's backup was merely pruned.
+    """Return the reason for a comparison when the standby needs the whole state of a backup."""
+    # A later backup also lacks a proof if the witness's backup was merely pruned.
     overlapping = (one for one in listed if one.since <= record.applied < one.until)
     is_contradicted = any(not continues(one, record, listed) for one in overlapping)
     return Doubt.FORKED if is_contradicted or _is_taken_over(backup, record) else Doubt.GAP

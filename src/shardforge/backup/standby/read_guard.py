@@ -1,6 +1,6 @@
-"""Keeps clients and backups from the rows of a recovered standby until it has compared them with a backup.
+"""Blocks clients and backups from reading a recovered standby until its rows have been compared with a backup.
 
-Its shards may have stopped at different commits, which shows a state that the primary never had.
+Its shards may have stopped at different commits, so it could show a state that the primary never had.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 def guard_reads(instance: Instance, cluster_id: str) -> None:
-    """Give a new instance its cluster's id. Only `recover` changes that, so the newest rows need one good check."""
+    """Set a new instance's cluster id and install the read checks.
+
+    Only `recover` changes the id, so one successful check is enough for the newest rows.
+    """
     instance.cluster_id = cluster_id
     instance.check_snapshot, instance.guarded_us = _check_snapshot, instance.clock.wall_us()
     if instance.live.role is ClusterRole.STANDBY:
@@ -28,7 +31,7 @@ def guard_reads(instance: Instance, cluster_id: str) -> None:
 
 
 async def _check_rows(instance: Instance, older: Transaction | None) -> None:
-    """Check the newest rows, and those of a transaction whose snapshot may precede the comparison."""
+    """Check the newest rows, and the snapshot of a transaction that may predate the comparison."""
     if not instance.rows_checked_at:
         timestamp, stored = await instance.store.coordinator.newest(RECORD_KEY)
         record = record_in(stored)
@@ -37,7 +40,7 @@ async def _check_rows(instance: Instance, older: Transaction | None) -> None:
                 "this standby was recovered, and has not compared its rows with a backup yet",
                 hint="`shardforge cluster status` shows what it waits for.",
             )
-        if record is None:  # a promotion leaves the older versions in place
+        if record is None:  # a promotion does not remove the older versions
             timestamp, stored = await instance.store.coordinator.newest(PROMOTED_KEY)
             record = record_in(stored)
         if record is None or not record.compared:

@@ -1,9 +1,10 @@
-"""The changes of a cluster's role that an operator asks for: follow, promote, take over, demote.
+"""Implements the role changes that an operator can request: follow, promote, take over and demote.
 
-Each is a series of durable steps, and each may be asked again after a lost answer. The order of the steps keeps one
-invariant: a cluster takes the writes of clients only while it has no record, so never while it applies backups.
-A step that allows writes names the role that it ends, so a command that comes late undoes no later one.
-Moments are in microseconds since 1970.
+Each is a sequence of durable steps, and can be retried after a lost response. The order of the steps maintains one
+invariant: a cluster accepts client writes only while it has no standby record, and therefore never while it applies
+backups. A step that enables writes specifies the role that it replaces, so a delayed command cannot undo a later one.
+
+Times are in microseconds since 1970.
 """
 
 from __future__ import annotations
@@ -31,14 +32,14 @@ if TYPE_CHECKING:
 
 _AGAIN_SECONDS: Final = 0.2
 _AHEAD_MAX_US: Final = 15_000_000
-"""A take-over waits so long at most for its timestamps to pass those of the other cluster."""
+"""The longest time that a take-over waits for this cluster's timestamps to pass those of the other cluster."""
 _NO_BACKUP: Final = "To stop the writes without a last backup, add --no-backup."
-_FORCE: Final = "If you are sure that no other cluster takes the writes, add --force."
-_BY_HAND: Final = "To take it all the same, make one backup with `shardforge backup create --take-over`."
+_FORCE: Final = "If you are sure that no other cluster accepts writes, add --force."
+_BY_HAND: Final = "To take it over anyway, make one backup with `shardforge backup create --take-over`."
 
 
 class Roles:
-    """The commands of `shardforge standby`, at any process. They raise DatabaseError."""
+    """The commands of `shardforge standby`. They work in any process, and raise DatabaseError."""
 
     def __init__(self, instance: Instance, open_place: OpenFollowed) -> None:
         self._instance = instance
@@ -48,9 +49,9 @@ class Roles:
     # ---- follow ----------------------------------------------------------------------------------
 
     async def follow(self, place: str, key_file: str, delay_seconds: float, *, resync: bool = False) -> None:
-        """Make an empty cluster a standby, or give a standby another place, key file and delay. Raises: 55000.
+        """Make an empty cluster a standby, or change a standby's destination, key file and delay. Raises 55000.
 
-        `resync`: a standby replaces its rows with those of the newest backup there, whichever cluster has made it.
+        With `resync`, a standby replaces its rows with those of the newest backup there, whichever cluster made it.
         """
         instance, before = self._instance, ClusterRole.STANDBY
         _check_paths(place, key_file)
@@ -70,29 +71,29 @@ class Roles:
         await change_role(instance, stop_writes)
         try:
             await records.begin_following(instance, place, key_file, delay_seconds, resync_with)
-        except QueryError:  # a client has made something in between, or a promotion has come
+        except QueryError:  # a client created an object in the meantime, or a promotion was requested
             if before is not ClusterRole.STANDBY:
                 await self._leave_standby(before)
             raise
-        await change_role(instance, _standby_while_recorded)  # a promotion may have come between the two steps
+        await change_role(instance, _standby_while_recorded)  # a promotion may have run between the two steps
 
     async def _newest_for_resync(self, archive: Archive) -> Backup:
         if not (backups := await archive.backups()):
-            raise QueryError("no backup at that place can be restored", "55000")
+            raise QueryError("no backup at that destination can be restored", "55000")
         return backups[-1]
 
     async def _check_move(self, archive: Archive, place: str) -> None:
-        """Raises: 55000 if a standby that has rows would turn to a place that is not its primary's."""
+        """Raise 55000 if a standby that has rows would switch to a destination that is not its primary's."""
         record = await records.read_record(self._coordinator)
         if record is None or record.place == place or record.stage is records.Stage.EMPTY:
             return
         backups = await archive.backups()
         if not record.cluster or (backups and not descends(backups[-1], record.cluster)):
-            message = "this cluster is the standby of another place, and its primary has not made these backups"
+            message = "this cluster follows another destination, and these backups were not made by its primary"
             raise QueryError(message, "55000", hint=RESYNC_HINT)
 
     async def _leave_standby(self, then: ClusterRole) -> None:
-        """Give a standby another role, unless it applies backups."""
+        """Change the role from standby to `then`, unless the cluster still has a standby record."""
 
         async def choose(transaction: Transaction, role: ClusterRole) -> ClusterRole:
             return then if role is ClusterRole.STANDBY and await records.locked_record(transaction) is None else role
@@ -102,12 +103,14 @@ class Roles:
     # ---- promote ---------------------------------------------------------------------------------
 
     async def promote(self, to_us: int = 0, *, now: bool = False, force: bool = False) -> tuple[int, str]:
-        """Let the cluster take writes. A standby first applies what there is up to `to_us`, or all of it for 0.
+        """Make the cluster accept writes. A standby first applies the backups up to `to_us`, or all of them for 0.
 
-        `now`: a standby applies nothing more. `force`: a demoted cluster does not ask whose its place is.
-        Return the moment up to which it has the other cluster's commits, and why it may lack later backups, if it may.
-        A demoted cluster has all commits, and returns no moment.
-        Raises: 55000 if the cluster cannot be promoted, 22023 for a moment that cannot be had.
+        With `now`, a standby applies nothing more. With `force`, a demoted cluster does not check who owns its
+        destination.
+
+        Returns the time up to which the cluster has the other cluster's commits, and the reason, if any, why it may
+        lack later backups. A demoted cluster has all commits, and returns 0 as the time. Raises 55000 if the cluster
+        cannot be promoted, and 22023 for a time that cannot be reached.
         """
         if (record := await records.read_record(self._coordinator)) is not None:
             if to_us > record.applied_us:
@@ -121,36 +124,39 @@ class Roles:
             return 0, ""
         if to_us and to_us not in (last.applied_us, last.promote_to_us):
             message = f"another promotion has ended the standby at {iso(last.applied_us)}"
-            raise QueryError(message, "22023", hint="To go on from there, leave out --to.")
+            raise QueryError(message, "22023", hint="To continue from there, leave out --to.")
         await self._leave_standby(ClusterRole.PRIMARY)
         self._check_still(ClusterRole.PRIMARY)
         is_short = (now or last.promote_now) and last.newest_us > last.applied_us
         return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_short else "")
 
     async def lacking(self) -> list[str]:
-        """The former primary's replication slots and subscriptions, which a promotion leaves, or has left, behind."""
+        """Describe the former primary's replication slots and subscriptions, which a promotion does not carry over."""
         if await records.read_record(self._coordinator) is not None:
             return list(await left_behind(self._instance.catalog))
         last = await records.read_promoted(self._coordinator)
         return [] if last is None else list(last.lacking)
 
     async def _check_moment(self, record: records.Record, to_us: int) -> None:
-        """Raises: 22023 unless the backups have a moment. The standby would run through its delay to find that out."""
+        """Raise 22023 unless the backups cover a time.
+
+        Otherwise the standby would skip its delay only to find that out.
+        """
         archive = await self._open(record.place, record.key_file)
         spans = spans_of(followed_line(readable(await archive.survey()), record))
         if not any(first <= to_us <= last for first, last in spans):
             earlier = max((last for _, last in spans if last < to_us), default=0)
             hint = f"The last one before it is {iso(earlier)}." if earlier else ""
-            raise QueryError(f"the backups do not have the moment {iso(to_us)}", "22023", hint=hint)
+            raise QueryError(f"the backups have no recovery point at {iso(to_us)}", "22023", hint=hint)
 
     async def _call_off(self, to_us: int, *, is_repeated: bool, force: bool) -> None:
-        """Undo `demote`, or a `follow` that has only stopped the writes."""
-        await read_settings(self._instance)  # whoever has changed the role may have died before it told anybody
+        """Undo `demote`, or a `follow` that only got as far as stopping the writes."""
+        await read_settings(self._instance)  # the process that changed the role may have died before announcing it
         seen = self._instance.live.role
         if seen is ClusterRole.PRIMARY and not is_repeated:
             raise QueryError("this cluster is neither a standby nor demoted", "55000")
         if to_us:
-            raise QueryError("only a standby can be promoted to a moment", "22023", hint="Leave out --to.")
+            raise QueryError("only a standby can be promoted to a point in time", "22023", hint="Leave out --to.")
         if seen is not ClusterRole.PRIMARY and not force:
             await self._check_not_replaced()
 
@@ -164,18 +170,21 @@ class Roles:
         self._check_still(ClusterRole.PRIMARY)
 
     async def _check_not_replaced(self) -> None:
-        """Raises unless the cluster still has its place. That is all that it can know of a promoted standby."""
+        """Raise unless the cluster still owns its destination, which is its only way to detect a promoted standby."""
         try:
             successor = await self._successor()
         except DatabaseError as error:
-            error.hint = f"Only the place tells whether another cluster has replaced this one. {_FORCE}"
+            error.hint = f"Only the destination shows whether another cluster has replaced this one. {_FORCE}"
             raise
         if successor:
-            message = f"another cluster, {successor}, has taken over the place of this cluster's backups"
-            raise QueryError(message, "55000", hint=f"Both would take writes, so this one stays read only. {_FORCE}")
+            message = f"another cluster, {successor}, has taken over this cluster's backup destination"
+            raise QueryError(message, "55000", hint=f"Both would accept writes, so this one stays read only. {_FORCE}")
 
     async def _successor(self) -> str:
-        """The other cluster that has `backup.destination` now; empty if there is none. Raises if the place is away."""
+        """Return the id of the other cluster that now owns `backup.destination`, or an empty string.
+
+        Raises if the destination is unreachable.
+        """
         config = self._instance.config.backup
         if not config.destination:
             return ""
@@ -190,21 +199,21 @@ class Roles:
     # ---- take over -------------------------------------------------------------------------------
 
     async def take_over(self) -> str:
-        """Claim the place that a promoted cluster has followed, back up to it, and return it.
+        """Claim the destination that a promoted cluster used to follow, back up to it, and return it.
 
-        This returns after the first backup, because a new standby could only follow the old cluster before.
-        Raises: 55000 if the cluster was not promoted, or the place has gone to a third cluster since.
+        This waits for the first backup, because until then a new standby could only follow the old cluster. Raises
+        55000 if the cluster was not promoted, or a third cluster has claimed the destination since.
         """
         instance, oracle = self._instance, self._coordinator.oracle
         last = await records.read_promoted(self._coordinator)
         if last is None or last == records.CALLED_OFF or instance.live.role is not ClusterRole.PRIMARY:
-            raise QueryError("only a standby that was promoted can take a place over", "55000", hint=_BY_HAND)
+            raise QueryError("only a standby that was promoted can take over a destination", "55000", hint=_BY_HAND)
         archive = await self._open(last.place, last.key_file)
         backups = await archive.backups()
         while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
             await instance.clock.sleep(_AGAIN_SECONDS)
         followed = [last.cluster] if last.cluster else [backup.cluster for backup in followed_line(backups, last)]
-        # The claim comes first, because the settings start the schedule, which another cluster's place would refuse.
+        # Claim first, because the settings start the schedule, which fails on another cluster's destination.
         await ownership.inherit(archive, backups, instance.cluster_id, await oracle.next(), followed)
         chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}
         await change_settings(instance, lambda settings: settings | chosen)
@@ -214,41 +223,50 @@ class Roles:
     # ---- demote ----------------------------------------------------------------------------------
 
     async def demote(self, *, back_up: bool = True) -> int:
-        """Stop the writes of clients, make a last backup with every commit, and return its moment; 0 without one.
+        """Stop client writes, make a final backup with every commit, and return its time, or 0 without a backup.
 
-        Raises: 55000 for a standby or a cluster without a place of its own, and what a backup raises.
+        Raises 55000 for a standby or a cluster without its own destination, and any error of the backup.
         """
         if self._instance.live.role is ClusterRole.STANDBY:
             raise _is_standby()
         successor = await self._look_before_demotion() if back_up else ""
         await change_role(self._instance, _demoted)
         if successor:
-            message = f"the writes are stopped, but no backup is made: another cluster, {successor}, has the place"
+            message = (
+                f"the writes are stopped, but no backup is made: another cluster, {successor}, owns the destination"
+            )
             hint = "That cluster has replaced this one. Leave this one demoted, and save what you need of its rows."
             raise QueryError(message, "55000", hint=hint)
         try:
             moment_us = await back_up_now(self._instance) if back_up else 0
         except DatabaseError as error:
-            error.hint = "The writes are stopped. Demote the cluster again, or call that off with `standby promote`."
+            error.hint = (
+                "The writes are stopped. Demote the cluster again, or undo the demotion with `standby promote`."
+            )
             raise
         self._check_still(ClusterRole.DEMOTED)
         return moment_us
 
     async def _look_before_demotion(self) -> str:
-        """As `_successor`. A planned switch that cannot succeed must not stop the writes."""
+        """Like `_successor`.
+
+        It runs first, because a planned switchover that cannot succeed must not stop the writes.
+        """
         if not self._instance.config.backup.destination:
-            hint = f"Name the place that the standby follows: ALTER SYSTEM SET backup.destination = '...'. {_NO_BACKUP}"
-            raise QueryError("this cluster has no place for its last backup", "55000", hint=hint)
+            hint = f"Set the one that the standby follows: ALTER SYSTEM SET backup.destination = '...'. {_NO_BACKUP}"
+            raise QueryError("this cluster has no destination for its last backup", "55000", hint=hint)
         try:
             return await self._successor()
         except DatabaseError as error:
             is_writable = self._instance.live.role is ClusterRole.PRIMARY
-            error.hint = f"The cluster still takes writes. {_NO_BACKUP}" if is_writable else "The writes stay stopped."
+            error.hint = (
+                f"The cluster still accepts writes. {_NO_BACKUP}" if is_writable else "The writes stay stopped."
+            )
             raise
 
 
 def _check_paths(place: str, key_file: str) -> None:
-    """Raises: 22023 for what a take-over could not set as `backup.destination` and `backup.key_file`."""
+    """Raise 22023 for values that a take-over could not set as `backup.destination` and `backup.key_file`."""
     try:
         values.absolute_path(key_file)
         are_right = bool(values.destination(place))
@@ -256,7 +274,7 @@ def _check_paths(place: str, key_file: str) -> None:
         are_right = False
     if not are_right:
         hint = "Credentials come from the environment of the nodes."
-        raise QueryError('expected absolute paths, or a place like "s3://bucket/folder"', "22023", hint=hint)
+        raise QueryError('expected absolute paths, or a destination like "s3://bucket/folder"', "22023", hint=hint)
 
 
 async def _standby_while_recorded(transaction: Transaction, role: ClusterRole) -> ClusterRole:
@@ -266,7 +284,7 @@ async def _standby_while_recorded(transaction: Transaction, role: ClusterRole) -
 async def _demoted(transaction: Transaction, role: ClusterRole) -> ClusterRole:
     if role is ClusterRole.STANDBY or await records.locked_record(transaction) is not None:
         raise _is_standby()
-    await records.write_promoted(transaction, None)  # the right to take a place over ends here
+    await records.write_promoted(transaction, None)  # this revokes the right to take over a destination
     return ClusterRole.DEMOTED
 
 

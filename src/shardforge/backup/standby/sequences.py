@@ -1,7 +1,7 @@
-"""The positions of a standby's sequences in the backups that a promotion leaves out.
+"""Advances a promoted standby's sequences past their positions in the backups that it does not apply.
 
-The primary may have handed out every value up to one of them. So each position that was ever written counts, also
-that of a sequence which was dropped, altered or restarted afterwards.
+The primary may have handed out every value up to any of those positions. So every position that was ever written
+counts, even if the sequence was later dropped, altered or restarted.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ log = logging.getLogger("shardforge.standby")
 
 
 async def further_positions(catalog: CatalogStore, later: Iterable[Changes], damaged: Collection[str]) -> Versions:
-    """The rows that take this cluster's sequences beyond all that some backups know. The backups are in order.
+    """Return the rows that advance this cluster's sequences past every position in the `later` backups.
 
-    Of those with a `damaged` folder, all counts that can still be read.
+    The backups must be in order. Those whose folder is in `damaged` are read as far as possible.
     """
     await catalog.catch_up()
     [rows] = await stored_rows(catalog.coordinator, codec.SEQUENCE_PREFIX)
@@ -43,7 +43,7 @@ async def further_positions(catalog: CatalogStore, later: Iterable[Changes], dam
 
 
 class _Furthest:
-    """The furthest position of each sequence so far. Its methods yield."""
+    """Tracks the furthest position of each sequence. Its methods are preemptible."""
 
     def __init__(self, catalog: CatalogStore, own: dict[bytes, bytes]) -> None:
         self.moved: Versions = {}
@@ -53,14 +53,14 @@ class _Furthest:
         self._by_key = {_key_of(one): one for one in self._by_id.values()}
 
     def name(self, descriptors: Rows) -> None:
-        """Learn the keys under which sequences have gone on. ALTER SEQUENCE and TRUNCATE give them new ones."""
+        """Record the keys that the sequences have used since. ALTER SEQUENCE and TRUNCATE assign new keys."""
         for _, row in each(descriptors):
             found = codec.decode_row(row)[1]
             if isinstance(found, Sequence) and found.id in self._by_id:
                 self._by_key[_key_of(found)] = self._by_id[found.id]
 
     def move(self, positions: Rows) -> None:
-        """Take those of some positions that are further."""
+        """Keep each position that is further than the best known one."""
         for key, row in each(positions):
             if (sequence := self._by_key.get(key)) is not None:
                 own = _key_of(sequence)

@@ -1,4 +1,4 @@
-"""The place that a standby reads. A slow one is waited for, except by `promote --now`."""
+"""Opens and monitors the destination that a standby reads. Only `promote --now` times out on a slow one."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from shardforge.errors import DatabaseError, StorageError, unsupported
 from shardforge.scheduler.waiting import spawn
 
 SILENCE_SECONDS: Final = 5.0
-"""`promote --now` goes on without a place that has failed, or has not answered, for this long."""
+"""`promote --now` proceeds without a destination that has been failing or unresponsive for this time."""
 
 OpenFollowed = Callable[[str, str], Awaitable[Archive]]
-"""Opens the backups at a place, with the path of their key file or an empty one."""
+"""Opens the archive at a destination, with the path of a key file or ""."""
 
 
 class SourceError(StorageError):
-    """The backups cannot be read, or do not go on. The standby's own cluster is not at fault."""
+    """The backups cannot be read, or do not continue. The standby's own cluster is not at fault."""
 
 
 async def open_source(place: str, key_file: str) -> Archive:
-    """The backups in a folder or an object store. A file system may hang, so a thread looks for the folder."""
+    """Open the archive in a folder or an object store. A thread checks the folder, as a file system may hang."""
     return await Archive.open(await on_place_thread(lambda: StoredPlace(place)), Path(key_file) if key_file else None)
 
 
 async def watched(
     opening: Awaitable[Archive], is_hurried: Callable[[], bool], on_rows: Callable[[], None] = lambda: None
 ) -> Archive:
-    """An archive that only reads. Its place raises SourceError, also after a silence while `is_hurried`.
+    """Wrap an archive as read-only. Its I/O raises SourceError, and times out while `is_hurried` returns true.
 
-    `on_rows` is called whenever a part of a backup's file has arrived.
+    `on_rows` is called whenever part of a backup file has been read.
     """
     archive = await answer_of(opening, is_hurried)
     return Archive(
@@ -43,7 +43,7 @@ async def watched(
 
 
 class _Watched:
-    """The `Place` of `watched`."""
+    """The read-only `Place` wrapper that `watched` uses."""
 
     def __init__(self, place: Place, is_hurried: Callable[[], bool], on_rows: Callable[[], None]) -> None:
         self._on_rows = on_rows
@@ -72,16 +72,16 @@ class _Watched:
 
 
 def _only_read() -> DatabaseError:
-    return unsupported("changing the place that a standby follows")
+    return unsupported("changing the destination that a standby follows")
 
 
 async def answer_of[T](call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
-    """The result of a call that may hang. Raises SourceError, also after a silence while `is_hurried`."""
+    """Await a call that may hang. Raises SourceError if it fails, or times out while `is_hurried` returns true."""
     task = spawn(call)
     try:
         while not (await asyncio.wait({task}, timeout=SILENCE_SECONDS))[0]:
             if is_hurried():
-                raise StorageError("the place of the backups does not answer")
+                raise StorageError("the backup destination does not respond")
         return task.result()
     except DatabaseError as error:
         raise SourceError(error.message, error.sqlstate) from error

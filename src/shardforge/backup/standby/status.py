@@ -1,4 +1,4 @@
-"""The key `standby` of the status document. A standby is healthy only while it has had a recent success. PURE."""
+"""Builds the `standby` key of the status document. A standby is healthy only if it made progress recently. PURE."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ STALL_SECONDS: Final = 30.0
 
 
 class Activity(NamedTuple):
-    """What the controller's follower knows beyond the record."""
+    """The state of the controller's follower that is not in the record."""
 
     doubt: Doubt | None = None
-    """Why it compares all rows, or has yet to."""
+    """The reason for a running or pending comparison of all rows."""
     quiet_seconds: float = 0.0
-    """For how long it has neither read or compared rows, nor found that no backup is due."""
+    """The time since the follower last read or compared rows, or found that no backup was due."""
 
 
 def described(record: Record, activity: Activity, now_us: int) -> dict[str, Any]:
-    """The status of a standby, at a time of its own clock."""
-    since_us = record.applied_us or record.begun_us  # a first backup that never lands must raise the alert too
+    """Return the status of a standby. `now_us` is the time by its own clock."""
+    since_us = record.applied_us or record.begun_us  # a first backup that is never applied must trigger the alert too
     error = _error(record, activity)
     return {
         "place": record.place or None,

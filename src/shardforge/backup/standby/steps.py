@@ -1,4 +1,4 @@
-"""Which backup a standby applies next, and up to which moment. PURE."""
+"""Chooses the backup that a standby applies next, and the timestamp to advance to. PURE."""
 
 from __future__ import annotations
 
@@ -15,32 +15,32 @@ from shardforge.shard.timeline.timeline import Timeline
 
 _PART_US_MIN: Final = 10_000_000
 _PARTS_A_DELAY: Final = 60
-"""A delayed standby reads a backup again for each part of it, so its steps inside one are not too short."""
+"""A delayed standby rereads a backup for each step within it, so these constants set a minimum step length."""
 
 
 class Step(NamedTuple):
-    """The next moment of a standby."""
+    """The next step of a standby: the backup to apply, and the timestamp to reach."""
 
     backup: Backup
     at: Timestamp
     doubt: Doubt | None = None
-    """Why all rows are compared. Without a doubt the first step lands a whole state, and later ones apply changes."""
+    """The reason to compare all rows. If None, the first step ingests a whole state, and later steps apply changes."""
 
     @property
     def time_us(self) -> int:
-        """The time of the moment, in microseconds since 1970."""
+        """The wall-clock time of `at`, in microseconds since 1970."""
         return Timeline(self.backup.timeline).time_of(self.at)
 
 
 def limit_of(record: Record, now_us: int) -> int | None:
-    """The latest time that the standby may show; None: any."""
+    """Return the latest time that the standby may advance to, or None if there is no limit."""
     if record.promoting:
         return record.promote_to_us or None
     return now_us - round(record.delay_seconds * 1e6) if record.delay_seconds else None
 
 
 def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = None) -> Step | None:
-    """The step to take; None: the standby is as far as it can or may be. `doubt` is that about its own rows."""
+    """Return the next step, or None if the standby cannot or must not advance. `doubt` concerns its own rows."""
     if record.forfeits:
         return None
     limit_us, with_state = limit_of(record, now_us), offer.with_state()
@@ -61,7 +61,7 @@ def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = N
 
 
 def _verification(states: Sequence[Step], record: Record, doubt: Doubt) -> Step | None:
-    """A comparison that needs no new backup. Only an operator's may lead to an earlier moment."""
+    """Choose a comparison that needs no new backup. Only one that an operator requested may go back in time."""
     present = [Step(step.backup, record.applied) for step in states if step.backup.has(record.applied)]
     least = 1 if doubt is Doubt.ASKED else max(1, record.applied)
     step = _latest([step for step in (*states, *present) if step.at >= least])
@@ -69,7 +69,7 @@ def _verification(states: Sequence[Step], record: Record, doubt: Doubt) -> Step 
 
 
 def _first(states: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
-    """The step of a standby that shows nothing yet. It ends the landing that was begun, if it can."""
+    """Choose the step of a standby that has no visible data yet. It completes a started ingestion if possible."""
     for step in states if record.stage is Stage.LANDING else ():
         if _has_landing(step, record) and continues(step.backup, record, listed):
             return step._replace(at=record.landing)
@@ -78,8 +78,9 @@ def _first(states: Sequence[Step], record: Record, listed: Sequence[Backup]) -> 
 
 
 def _by_changes(allowed: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
-    """The step by the shortest backup that has all changes since the standby's moment, and continues its history."""
-    # Rows that have landed for a later moment are no changes up to an earlier one, so only a comparison finds them.
+    """Choose the shortest backup that has all changes since the standby's position and continues its history."""
+    # Rows that were ingested for a later timestamp are not changes up to an earlier one, so only a comparison finds
+    # them.
     ahead = (step for step in allowed if step.at > record.applied and step.at >= record.landing)
     bridges = (step for step in ahead if tells_changes(step.backup, record.applied))
     proven = (step for step in bridges if continues(step.backup, record, listed))
@@ -91,28 +92,28 @@ def _latest(steps: Sequence[Step]) -> Step | None:
 
 
 def _is_put_off(step: Step, record: Record) -> bool:
-    """Whether a delayed standby waits until it may go further into the backup."""
+    """Whether a delayed standby should wait until it can take a longer step within the backup."""
     least_us = max(_PART_US_MIN, record.delay_seconds * 1e6 / _PARTS_A_DELAY)
     is_short = step.time_us - record.applied_us < least_us or step.at < record.landing
     return is_short and step.at < step.backup.until and not record.promoting
 
 
 def is_still_wanted(step: Step, before: Record, record: Record, now_us: int) -> bool:
-    """Whether a step may go on. A promotion or a new delay may want an earlier moment than it was chosen for."""
+    """Whether a running step may continue. A promotion or a new delay may require an earlier timestamp."""
     if record.forfeits or (record.place, record.resync) != (before.place, before.resync):
         return False
-    if record.promoting and step.doubt is Doubt.UPGRADED:  # a mere precaution must not prolong an outage
+    if record.promoting and step.doubt is Doubt.UPGRADED:  # a precautionary comparison must not prolong an outage
         return False
     limit_us = limit_of(record, now_us)
     return limit_us is None or step.time_us <= limit_us or limit_of(record, 0) == limit_of(before, 0)
 
 
 def is_at_its_goal(backups: Sequence[Backup], record: Record) -> bool:
-    """Whether a promotion may end where the standby is. One that names a moment ends at no earlier one."""
+    """Whether a promotion may complete at the standby's position. It never completes before its target time."""
     wanted_us = record.promote_to_us
     if record.applied_us >= wanted_us:
         return bool(record.applied)
-    # If the first cluster's clock has jumped, no timestamp may have just that time.
+    # If the primary's clock jumped, there may be no timestamp with exactly that time.
     return any(
         backup.time_us >= wanted_us and 0 < _last_moment(backup, wanted_us) <= record.applied for backup in backups
     )
@@ -123,7 +124,7 @@ def _has_landing(step: Step, record: Record) -> bool:
 
 
 def _last_moment(backup: Backup, limit_us: int | None) -> Timestamp:
-    """The last moment of a backup that is not after a time; 0 if it has none."""
+    """Return the latest recovery point of a backup that is not after `limit_us`, or 0 if there is none."""
     if limit_us is None or backup.time_us <= limit_us:
         return backup.until
     timeline = Timeline(backup.timeline)

@@ -1,4 +1,4 @@
-"""What a follower makes of its failures: which are told, when it tries again, and which backups are damaged. PURE."""
+"""Classifies a follower's failures: which to report, when to retry, and which backups are corrupt. PURE."""
 
 from __future__ import annotations
 
@@ -12,23 +12,26 @@ from shardforge.backup.state import UnreadableError
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
 
 PASSING_SECONDS: Final = 30.0
-"""A lost leader, a lost lock or a busy worker is told only after this long. The next attempt usually goes on."""
+"""A lost leader, a lost lock or a busy worker is reported only after this time, because a retry usually succeeds."""
 PAUSE_SECONDS_MAX: Final = 8
 DAMAGE_SECONDS: Final = 60.0
-"""A standby that has no other step reads a damaged backup again after this long. An operator may have mended it."""
+"""The interval at which a standby with no other step retries a corrupt backup. An operator may have repaired it."""
 _PATIENCE: Final = {"file": (4, 2 * SILENCE_SECONDS), "passing": (3, PASSING_SECONDS)}
-"""For how many attempts and seconds these failures may pass. Two may lie far apart only because the step is long."""
+"""The number of attempts and seconds for which each kind of failure counts as transient.
+
+Time alone is not enough, because two failures may be far apart only because a step is long.
+"""
 _OF_ONE_FILE: Final = ("XX001", "42501")
 _UNFITTING: Final = "08P01"
 
 
 def is_of_the_place(error: DatabaseError) -> bool:
-    """Whether the backups cannot be read. The standby's own cluster is not at fault then."""
+    """Whether the error means that the backups cannot be read. The standby's own cluster is then not at fault."""
     return isinstance(error, SourceError | UnreadableError) or error.sqlstate == _UNFITTING
 
 
 def is_passing(error: DatabaseError) -> bool:
-    """Whether the next attempt is likely to succeed."""
+    """Whether the error is transient, so that a retry is likely to succeed."""
     is_lost = isinstance(error, ConsensusError | NetworkError | TransactionError) and error.sqlstate != _UNFITTING
     return is_lost or error.sqlstate == NO_WORKER
 
@@ -40,14 +43,14 @@ def _kind_of(error: DatabaseError) -> str:
 
 
 class Failures:
-    """The attempts that have failed in a row."""
+    """Counts consecutive failed attempts."""
 
     def __init__(self) -> None:
         self._since_ns: dict[str, int] = {}
         self._counts: dict[str, int] = {}
 
     def add(self, error: DatabaseError, now_ns: int) -> bool:
-        """Count the failure of an attempt, and return whether failures of its kind have lasted too long to pass."""
+        """Count a failure, and return whether failures of its kind have lasted too long to be transient."""
         kind = _kind_of(error)
         since_ns = self._since_ns.setdefault(kind, now_ns)
         self._counts[kind] = count = self._counts.get(kind, 0) + 1
@@ -56,22 +59,22 @@ class Failures:
 
     @property
     def pause_seconds(self) -> int:
-        """The time until the next attempt."""
+        """The backoff before the next attempt."""
         return min(max(1, sum(self._counts.values()) // 2), PAUSE_SECONDS_MAX)
 
 
 class Damage(NamedTuple):
-    """Why a backup cannot be read."""
+    """The reason why a backup cannot be read, and when that was found."""
 
     reason: str
     found_ns: int
 
     def is_due(self, now_ns: int) -> bool:
-        """Whether the backup is read again."""
+        """Whether it is time to retry the backup."""
         return now_ns - self.found_ns >= DAMAGE_SECONDS * 1e9
 
 
 def is_damaged(backup: Backup, error: UnreadableError, names: Mapping[str, int]) -> bool:
-    """Whether a failure is that of a backup itself, which is still usable by its manifest. `names` lists its folder."""
+    """Whether a read failed because of the backup itself, whose manifest still exists. `names` lists its folder."""
     lacks_file = any(names.get(f"{backup.id}/{file.name}") != file.size for file in backup.files)
     return f"{backup.folder}/manifest" in names and (lacks_file or error.sqlstate in _OF_ONE_FILE)

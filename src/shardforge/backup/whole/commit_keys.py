@@ -1,7 +1,7 @@
-"""Restores the records of commit keys. They arrive as the rows of a staging table, which no descriptor names.
+"""Restores the records of commit keys, through a staging table that has no descriptor in the catalog.
 
-A record makes a repeated transaction succeed without effect. So it must not count before that transaction's rows are
-seen, nor outlive a restore that was given up.
+A record makes a retried transaction succeed without any effect. So it must not take effect before that transaction's
+rows are visible, and must not outlive an abandoned restore.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ RECORDS: Final = Table(
     sharding=Sharding("hash"),
     layouts=((),),
 )
-"""A table whose rows lie where the records do (`commit_key_prefix`)."""
+"""A table descriptor whose rows occupy the same keys as the records (`commit_key_prefix`)."""
 
 
 def staging_table(number: int) -> Table:
-    """The table in which the records wait. `number` is an unused oid."""
+    """Return the table in which the records are staged. `number` is an unused oid."""
     return replace(RECORDS, id=TableId(number))
 
 

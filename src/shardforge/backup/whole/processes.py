@@ -1,4 +1,4 @@
-"""Each process's part in a restore that brings oids which this cluster may have used itself."""
+"""Prepares every process for a restore that reuses oids which this cluster may have allocated itself."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 RELEASE_OIDS: Final = Method("restore.release_oids", NOTHING, list[int])
-"""A process gives up its reserved oids, and answers with the sessions that have uncommitted definitions."""
+"""Makes a process release its reserved oids. The response lists its sessions that have uncommitted DDL."""
 
 
 def serve_restores(instance: Instance) -> None:
-    """Take part in the restores of any process."""
+    """Register this process's handlers for restores that run in any process."""
     instance.store.coordinator.membership.calls.answer(RELEASE_OIDS, lambda _sender, _: _release(instance))
     instance.catalog.listeners.append(partial(_end_replaced_sessions, instance))
 
 
 async def release_oids(instance: Instance) -> None:
-    """Return when all objects that are still to be committed will get their oids from the counter as it is now.
+    """Ensure that every object committed from now on gets its oid from the counter's current value or later.
 
-    Raises: TransactionError 40001 while a session has uncommitted definitions.
+    Raises TransactionError 40001 if a session has uncommitted DDL.
     """
     others = await instance.store.coordinator.membership.calls.everywhere(RELEASE_OIDS, None)
     sessions = [pid for some in (await _release(instance), *others.values()) for pid in some]
@@ -40,9 +40,9 @@ async def _release(instance: Instance) -> list[int]:
 
 
 def _end_replaced_sessions(instance: Instance, revision: Revision) -> None:
-    """A session holds its roles by their oids, and must not become another role.
+    """Terminate the sessions of replaced roles. A session holds roles by oid, and must not become another role.
 
-    Only a restore and a standby's comparison remove a role's oid and then give it out again.
+    Only a restore and a standby's comparison remove a role's oid and then reuse it.
     """
     removed: set[int] = set()
     is_restore = False

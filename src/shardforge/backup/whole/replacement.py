@@ -1,9 +1,9 @@
-"""Decides what becomes of a cluster's own objects when a backup's arrive with their oids. PURE.
+"""Decides what happens to a cluster's existing objects when a backup's objects keep their oids. PURE.
 
-a role, database or schema of the backup's name    is replaced
-one that every new cluster has                     goes, as it has gone or was renamed in the backup's cluster
-any other role, database or schema                 stays, with a new oid if the backup needs its own
-any other object                                   was made during the restore, and must stay as it is
+a role, database or schema with a name in the backup   is replaced
+one that every new cluster has                         is dropped, as the original dropped or renamed it
+any other role, database or schema                     is kept, with a new oid if the backup needs its oid
+any other object                                       was created during the restore, and must not change
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from shardforge.sql.stored.references import own_oids, references, rewritten
 from shardforge.versions import NEWEST
 
 type Placed = tuple[int, Descriptor]
-"""An object with the oid of its database, which is 0 for roles and databases."""
+"""An object with the oid of its database. That oid is 0 for roles and databases."""
 Container = Role | Database | Schema
 """The kinds of objects that an empty cluster has."""
 
@@ -32,23 +32,23 @@ def is_empty(living: Sequence[Placed]) -> bool:
 
 
 class Replacement:
-    """The change from the living catalog to the restored one. It yields while it is made."""
+    """The change from the existing catalog to the restored one. The constructor is preemptible."""
 
     def __init__(self, living: Sequence[Placed], restored: Sequence[bytes], unused_oids: Iterator[int]) -> None:
-        """`restored` are the rows of a plan. Raises: QueryError 55000 if a living object is in their way."""
+        """`restored` are the rows of a plan. Raises QueryError 55000 if an existing object conflicts with them."""
         coming = [codec.decode_row(row) for row in each(restored)]
         self.rows: dict[bytes, bytes | None] = {
             _key(*one): row for one, row in zip(each(coming), restored, strict=True)
         }
         """The descriptors to write or delete."""
         self.displaced: list[Placed] = []
-        """The living objects that go or get other oids."""
+        """The existing objects that are dropped or get new oids."""
         self.notices: list[str] = []
         self._named = {name: found for database, found in each(coming) for name in names_of(database, found)}
         self._taken = {oid for _, found in each(coming) for oid in own_oids(found) if oid >= FIRST_USER_OID}
         self._unused = unused_oids
         self._oids: dict[tuple[int, int], int] = {}
-        """The new oid of each container by its database and its old oid; 0: it goes."""
+        """The new oid of each container, keyed by its database and old oid. 0 if it is dropped."""
         self._staying: dict[tuple[int, int], Container] = {}
 
         for database, found in sorted(living, key=lambda one: one[0]):  # databases come before their schemas
@@ -57,7 +57,7 @@ class Replacement:
         for database, found in each(living):
             if not isinstance(found, Container):
                 if self._is_in_the_way(database, found):
-                    message = f"{described(found)} was made after the restore began, and is in its way"
+                    message = f"{described(found)} was created after the restore began, and conflicts with it"
                     raise QueryError(message, "55000", hint="Drop it, and run the restore again.")
             elif self._changes(database, found.id) or self._changes(0, database):
                 self.displaced.append((database, found))
@@ -69,14 +69,14 @@ class Replacement:
         roles = {found.id for _, found in (*living, *coming) if isinstance(found, Role)}
         moved = {self._oids[0, found.id] for found in self._staying.values() if isinstance(found, Role)}
         self.other_roles = sorted((roles | moved) - known)
-        """The oids that do not mean the same role before and afterwards."""
+        """The oids that denote a different role, or none, after the restore."""
 
     def database_oid(self, oid: int) -> int:
-        """The oid that a living database or its namesake has afterwards, or 0."""
+        """Return the oid that an existing database, or its replacement, has after the restore, or 0."""
         return self._oids.get((0, oid), 0)
 
     def _decide(self, database: int, found: Container) -> int:
-        """The oid that a container or its namesake has afterwards, or 0."""
+        """Return the oid that a container, or its replacement, has after the restore, or 0."""
         home = self._new_oid(0, database)
         if database and not home:
             return 0
@@ -90,7 +90,7 @@ class Replacement:
                 self.notices.append(f'{KIND_OF[type(found)]} "{found.name}" is removed: the backup has none')
             return SUPERUSER if isinstance(found, Role) else 0
         must_move = found.id in self._taken
-        if isinstance(found, Schema) and found.temporary_session:  # its session makes another when it needs one
+        if isinstance(found, Schema) and found.temporary_session:  # its session creates a new one on demand
             return 0 if must_move or home != database else found.id
         self._staying[database, found.id] = found
         return next(self._unused) if must_move else found.id
@@ -118,7 +118,7 @@ class Replacement:
         )
 
     def _keep(self, database: int, found: Container) -> None:
-        inside = found.id if isinstance(found, Database) else database  # its default privileges name its schemas
+        inside = found.id if isinstance(found, Database) else database  # its default privileges refer to its schemas
         new, _ = rewritten(found, lambda reference: self._new_oid(inside, reference.oid))
         home = self._new_oid(0, database)
         self.rows[_key(home, new)] = codec.encode_row(home, new, NEWEST)

@@ -1,4 +1,4 @@
-"""The first and the last step of a restore of everything. Its rows arrive in between as those of any restore do."""
+"""Implements the first and last step of a restore of everything. In between, rows arrive as in any restore."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ if TYPE_CHECKING:
 
 
 async def plan_everything(instance: Instance, contents: Contents) -> Plan:
-    """Plan the same cluster if that is possible, and else copies of its databases. Raises DatabaseError."""
+    """Plan an exact restore of the cluster if possible, and otherwise copies of its databases.
+
+    Raises DatabaseError.
+    """
     catalog = instance.catalog
     planner, settings = Planner(catalog, contents), settings_in(contents.cluster_rows.get(codec.SETTINGS_KEY))
     if reason := await _obstacle(catalog, contents):
@@ -60,19 +63,19 @@ async def _obstacle(catalog: CatalogStore, contents: Contents) -> str:
 
 
 async def replacement_notices(catalog: CatalogStore, plan: Plan) -> list[str]:
-    """What a plan will do to the living objects. Raises: QueryError 55000 if one is in its way."""
+    """Return notices about a plan's effects on existing objects. Raises QueryError 55000 if one conflicts."""
     return (await _replacement(catalog, plan)).notices
 
 
 async def write_cluster(instance: Instance, transaction: Transaction, owner: LockOwner, plan: Plan) -> list[Change]:
     """Write the commit keys, the definitions and the settings, and return the changes to publish.
 
-    Raises: QueryError 55000 if a living object is in the way, TransactionError 40001 if DDL runs meanwhile.
+    Raises QueryError 55000 if an existing object conflicts, and TransactionError 40001 if DDL runs concurrently.
     """
     assert plan.cluster is not None, "it is a plan of the same cluster"
     catalog = instance.catalog
     await release_oids(instance)
-    if is_empty(await _living(catalog)):  # the rows that its own records stand for are gone
+    if is_empty(await _living(catalog)):  # the rows that this cluster's own records refer to are gone
         await remove_records(transaction)
     await take_records(transaction, plan.cluster.commit_keys)
 
@@ -80,7 +83,7 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
     defined = catalog.defined
     replacement = await _replacement(catalog, plan)
     for database, found in replacement.displaced:
-        if not isinstance(found, Database):  # `lock_changed` takes these
+        if not isinstance(found, Database):  # `lock_changed` locks databases
             key = lock_key(KIND_OF[type(found)], found.id, database)
             await catalog.locks.acquire(owner, key, TableLockMode.ACCESS_EXCLUSIVE)
     changes = await write_definitions(catalog, transaction, replacement.rows | plan.position_rows(), [], is_whole=False)
@@ -89,17 +92,17 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
     if settings := plan.cluster.settings:
         await write_settings(transaction, lambda own: own | settings)
 
-    await transaction.claim(POSITION_KEY)  # no DDL commits from here on
+    await transaction.claim(POSITION_KEY)  # blocks all DDL commits from here on
     await release_oids(instance)
     await catalog.catch_up()
     if catalog.defined != defined:
         raise TransactionError("definitions have changed meanwhile", "40001", hint="Run the restore again.")
-    # These removals make each process end the sessions that have the oids.
+    # These removals make each process terminate the sessions that use the oids.
     return [*(Change("role", 0, oid, None) for oid in replacement.other_roles), *changes]
 
 
 async def _move_slots(transaction: Transaction, replacement: Replacement) -> None:
-    """Keep each replication slot with its database. The controller removes those whose database has gone."""
+    """Update the database oid of each replication slot. The controller removes slots whose database is gone."""
     [rows] = await stored_rows(transaction.coordinator, slots.PREFIX)
     for key, _ in rows:
         _, row = await transaction.claim(key)

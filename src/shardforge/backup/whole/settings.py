@@ -1,4 +1,4 @@
-"""Decides which settings of ALTER SYSTEM a restore brings. PURE."""
+"""Decides which ALTER SYSTEM settings a restore applies. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.config.live import SYSTEM_KEYS, LiveConfig, altered
 
 
 def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict[str, str], Notices]:
-    """The backup's settings that this cluster takes, and notices. A value may be a secret, so they show none."""
+    """Return the backup's settings to apply, and notices. The notices omit values, which may be secrets."""
     taken: dict[str, str] = {}
     notices: Notices = {}
     for name, value in theirs.items():
@@ -23,14 +23,14 @@ def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict
                 "If it locks you out, start a node with cluster.alter_system = false"
                 ' and security.authentication = "trust-loopback"'
             )
-            notices[f'setting "{name}" of the backup decides the next login. {way_back}'] = None
+            notices[f'setting "{name}" from the backup applies to the next login. {way_back}'] = None
         elif live.altered.get(name, value) != value:
             notices[f'setting "{name}" is replaced by that of the backup'] = None
     return taken, notices
 
 
 def loss_of(name: str) -> Omitted | None:
-    """The loss if a setting is left out. Some belong to one cluster as its address does, and never to a copy."""
+    """Return the kind of loss for an omitted setting. Settings that are specific to one cluster are no loss."""
     return None if name.startswith("backup.") or name == "cluster.hold_version" else Omitted.SETTINGS
 
 

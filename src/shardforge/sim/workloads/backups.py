@@ -104,7 +104,7 @@ def asked(client: Client, note: Callable[[str], None] = lambda _method: None) ->
 
 def _is_excused(error: BaseException) -> bool:
     """A failing disk is known by its words, because a backup that was written wrongly has the same SQLSTATE."""
-    if FORGOTTEN and "no such restore any more" in str(error):  # a fault has outlasted it
+    if FORGOTTEN and "restore is no longer in progress" in str(error):  # a fault has outlasted it
         return True
     return isinstance(error, DatabaseError) and (error.sqlstate in _EXCUSED or os.strerror(errno.EIO) in str(error))
 
