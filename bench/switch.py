@@ -41,7 +41,7 @@ def main() -> None:
         writers = running.enter_context(subprocess.Popen(load, stdout=subprocess.DEVNULL))
         running.callback(writers.kill)
         began = time.monotonic()
-        moved = _migrate(source, target, "The changes follow")
+        moved = _migrate(source, target, "Changes are now being replicated")
         assert writers.poll() is None, "the writers have run all the time"
         stopped = time.monotonic()
         writers.terminate()

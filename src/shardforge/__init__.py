@@ -21,13 +21,14 @@ def connect(
     database: str = "",
     tls: bool | str | Path = False,
 ) -> Client:
-    """A client of a server, or of a node that runs in this process.
+    """Return a client for a server, or for an embedded node that runs in this process.
 
-    `place` is "host:port", a `postgresql://` URL, a libpq string, a path such as "./data", or ":memory:" (the default).
+    For a server, `place` is "host:port", a `postgresql://` URL or a libpq connection string. For an embedded node, it
+    is a directory such as "./data", or ":memory:" (the default).
 
     with shardforge.connect("127.0.0.1:5432") as database:
         frame = database.query("SELECT region, sum(amount) FROM sale GROUP BY region").df()
     """
-    embedded = import_module("shardforge.embedded")  # by name, as all modules of the package import this one
+    embedded = import_module("shardforge.embedded")  # by name, because every module imports this package
     client: Client = embedded.open_database(place, user=user, password=password, database=database, tls=tls)
     return client

@@ -1,25 +1,27 @@
-"""The program: `shardforge`, or `python -m shardforge`."""
+"""The entry point of `shardforge` and `python -m shardforge`."""
 
 import os
 import sys
 
 MEMORY = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=4194304:glibc.malloc.trim_threshold=4194304"
-"""Fresh memory for a large value comes in pages of two megabytes: a copy of 50 MB takes 11 ms instead of 25.
+"""glibc malloc settings for a node.
 
-And a value grows in place from 4 MB on. By default glibc copies up to 32 MB for that, in one turn of the event loop."""
+Large values get 2 MB huge pages, so copying 50 MB takes 11 ms instead of 25. Values of 4 MB or more also grow in place.
+By default glibc copies up to 32 MB to grow one, which blocks the event loop.
+"""
 
 
 def main() -> None:
-    """Run the command line; a node in a program whose memory is set up for it."""
+    """Run the command line. For `start`, first configure the memory allocator."""
     if sys.argv[1:2] == ["start"]:
         _set_up_memory()
-    from shardforge.cli.main import main as command  # what begins again should not have loaded it
+    from shardforge.cli.main import main as command  # imported late, so that a re-exec does not load it twice
 
     command()
 
 
 def _set_up_memory() -> None:
-    """Begin again with the settings, as glibc reads them only then. Other C libraries do not know them."""
+    """Re-exec with the malloc settings, which glibc reads only at startup. Other C libraries ignore them."""
     tunables = os.environ.get("GLIBC_TUNABLES", "")
     if sys.platform != "linux" or "glibc.malloc.hugetlb" in tunables:
         return

@@ -1,8 +1,8 @@
-"""Libraries whose release decides what is stored, so that every node must use exactly the same one.
+"""Locates the bundled libraries, whose version affects stored data and so must be identical on every node.
 
-A pinned dependency would collide with an application's own. So each wheel has private copies in a folder that cannot be
-imported (`build_backend.py`). A source tree that is not installed finds the same releases among the lock's libraries.
-Invariant: no other release is ever used.
+A pinned dependency would conflict with an application's own. Each wheel therefore contains private copies, in a
+directory that cannot be imported (`build_backend.py`). An uninstalled source tree finds the same versions among the
+libraries from the lock file. Invariant: no other version is ever used.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from shardforge.errors import QueryError
 
 FOLDER: Final = "shardforge.bundled"
 RELEASES: Final = {"snowballstemmer": "2.2.0", "tzdata": "2026.6"}
-"""They equal the pins of `[build-system]` in `pyproject.toml`."""
+"""Must match the pins of `[build-system]` in `pyproject.toml`."""
 
 
 @cache
 def package_folder(name: str) -> Path:
-    """The folder of the package `name`, in its pinned release. Raises QueryError 58P01."""
+    """Return the directory of the pinned version of package `name`. Raises QueryError 58P01."""
     version = RELEASES[name]
     entries = [Path(__file__).parent.parent, *map(Path, sys.path)]
     for folder in (*(entry / FOLDER for entry in entries), *entries):
         if (folder / f"{name}-{version}.dist-info").is_dir():
             return (folder / name).absolute()
-    hint = "Install ShardForge again with pip, or run `make setup` in its source tree."
+    hint = "Reinstall ShardForge with pip, or run `make setup` in its source tree."
     raise QueryError(f"this installation lacks its copy of {name} {version}", "58P01", hint=hint)

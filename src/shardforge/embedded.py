@@ -1,4 +1,4 @@
-"""A node inside the user's own process, as `shardforge.connect` makes it."""
+"""Runs an embedded node inside the user's process, for `shardforge.connect`."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ MEMORY: Final = ":memory:"
 _ADDRESSES: Final = re.compile(r"[^/]*:[0-9]+")
 _FOLDER_NAME: Final = re.compile(r"(?!localhost$)\w[\w -]*", re.IGNORECASE)
 _URL_PARTS: Final = re.compile(r"//[^/]*[:@]|\w.*(?:\?\w+=|@.*:[0-9])")
-"""What gives away a URL without its scheme: an authority, a query, or a user with a host and a port."""
+"""Detects a URL without a scheme: it has an authority, a query, or a user with a host and port."""
 
-logging.getLogger("shardforge").addHandler(logging.NullHandler())  # what a node logs is for who asks for it
+logging.getLogger("shardforge").addHandler(logging.NullHandler())  # log only if the application opts in
 
 
 def open_database(
@@ -44,7 +44,7 @@ def open_database(
 
 
 def _directory(place: str | Path) -> Path:
-    """The data directory that `place` names beyond doubt. Writes that were meant for a server must not end in one."""
+    """Return `place` as a data directory if it is unambiguously one, so that writes for a server never go there."""
     text = os.fspath(place)
     first, slash, _ = text.partition("/")
     if not isinstance(place, str):
@@ -62,9 +62,9 @@ def _directory(place: str | Path) -> Path:
 
 
 class EmbeddedClient(Client):
-    """A client of a node that runs on a thread of this process, until `close`. `directory` None: in memory.
+    """A client for a node that runs on a thread of this process until `close`, in memory if `directory` is None.
 
-    The node is private: other users of the machine reach its port, but lack the secret that `dsn` carries.
+    The node is private: other local users can reach its port, but do not have the secret that `dsn` contains.
     """
 
     def __init__(self, directory: Path | None, user: str, database: str, extensions: Path | None = None) -> None:
@@ -72,26 +72,26 @@ class EmbeddedClient(Client):
         config = Config()
         cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(directory or ""))
         storage = config.storage if directory else replace(config.storage, engine="memory")
-        monitoring = replace(config.monitoring, log_level="warning")  # its log goes to the user's terminal too
+        monitoring = replace(config.monitoring, log_level="warning")  # its log also goes to the user's terminal
         self._secret = new_secret()
         self._node: Future[Node] = Future()
         self._end: Callable[[], object] = lambda: None
         sql = replace(config.sql, extension_directory=str(extensions or ""))
         config = replace(config, cluster=cluster, sql=sql, storage=storage, monitoring=monitoring)
-        # The timers of uvloop do not read Python's clocks, which tests freeze.
+        # uvloop's timers ignore Python's clocks, which tests may freeze.
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(config),), name="shardforge", daemon=True)
         start_with_deep_stack(self._thread)
         host, port = self._node.result().address
         super().__init__(Target(f"{host}:{port}", user, self._secret, database, tls=False))
 
     async def _run(self, config: Config) -> None:
-        """The node's life."""
+        """Start the node, and run it until `close`."""
         ended, loop = asyncio.Event(), asyncio.get_running_loop()
         self._end = lambda: loop.call_soon_threadsafe(ended.set)
         node = Node(config, Environment(secret=self._secret))
         try:
             await node.start()
-        except BaseException as error:  # noqa: BLE001  # raised where the client is made
+        except BaseException as error:  # noqa: BLE001  # re-raised by the constructor
             self._node.set_exception(error)
             return
         self._node.set_result(node)
@@ -100,12 +100,12 @@ class EmbeddedClient(Client):
 
     @property
     def dsn(self) -> str:
-        """Where any PostgreSQL driver reaches the node. Its password is new at each start, and suits every role."""
+        """A connection string for any PostgreSQL driver. Its password changes at each start, and works for any role."""
         host, port = self._node.result().address
         return f"host={host} port={port} user=shardforge password={self._secret} dbname=shardforge"
 
     def close(self) -> None:
-        """End the connection, and stop the node."""
+        """Close the connections and stop the node."""
         if self._thread.is_alive():
             super().close()
             self._end()

@@ -1,15 +1,15 @@
-"""Every failure that reaches a caller: five families, one SQLSTATE each, and what to do about it.
+"""Defines the errors that reach a caller: five families, each with a default SQLSTATE, and how to react to them.
 
     DatabaseError
-    +-- ConsensusError     "RAFT consensus error: "   a shard's group cannot decide now
-    +-- StorageError       "Storage error: "          bytes on disk cannot be written or trusted
-    +-- QueryError         "Query error: "            the statement is wrong, or not supported
-    +-- NetworkError       "Network error: "          a peer or client cannot be reached or understood
-    +-- TransactionError   "Transaction error: "      the transaction cannot go on
+    +-- ConsensusError     "RAFT consensus error: "   a shard's Raft group is unavailable
+    +-- StorageError       "Storage error: "          data on disk cannot be written, or is corrupt
+    +-- QueryError         "Query error: "            the statement is invalid or unsupported
+    +-- NetworkError       "Network error: "          a peer or client is unreachable, or violates the protocol
+    +-- TransactionError   "Transaction error: "      the transaction cannot continue
 
-`str(error)` begins with the family's prefix; `error.message` is PostgreSQL's wording without it, which
-is what the wire protocol carries. `Reaction` says what the caller may do; it follows from the SQLSTATE.
-Expected outcomes (lock held, not leader) are return values, and our own bugs are asserts; neither is here.
+`str(error)` starts with the family's prefix. `error.message` is PostgreSQL's wording without the prefix, and is what
+the wire protocol sends. `Reaction`, which is derived from the SQLSTATE, classifies what the caller can do. Expected
+outcomes (lock held, not leader) are return values and our own bugs are assertions, so neither appears here.
 Source: PostgreSQL 15, appendix A (error codes) and chapter 55.8 (error fields).
 """
 
@@ -19,11 +19,11 @@ import enum
 from typing import Final
 
 TEXT_MAX: Final = 1 << 20
-"""Characters of a message or detail. One that quotes a longer value loses its middle: logs and spans read all of it."""
+"""Maximum characters in a message or detail. Longer text loses its middle, since logs and spans process all of it."""
 
 
 class Reaction(enum.Enum):
-    """The reaction open to a caller after an error."""
+    """What a caller can do after an error."""
 
     FIX_STATEMENT = "fix the statement"
     RETRY_TRANSACTION = "retry the transaction"
@@ -33,7 +33,7 @@ class Reaction(enum.Enum):
 
 
 def reaction_to(sqlstate: str) -> Reaction:
-    """The reaction open to a caller, from the SQLSTATE alone."""
+    """Return what a caller can do after an error with this SQLSTATE."""
     if sqlstate in ("40003", "08007"):
         return Reaction.OUTCOME_UNKNOWN
     if sqlstate in ("40001", "40P01"):
@@ -46,9 +46,9 @@ def reaction_to(sqlstate: str) -> Reaction:
 
 
 def abridged(text: str) -> str:
-    """The text, without its middle if it is longer than a message.
+    """Return `text`, with its middle removed if it exceeds `TEXT_MAX`.
 
-    Also for a word that names an option: no long word is known, and its error reads as if it quoted the whole word.
+    Also used on option names: no valid name is that long, and the error is the same as for the full name.
     """
     return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX // 2]}...{text[-TEXT_MAX // 2 :]}"
 
@@ -56,8 +56,8 @@ def abridged(text: str) -> str:
 class DatabaseError(Exception):
     """An error with the fields of PostgreSQL's ErrorResponse.
 
-    `position` is the 1-based character offset into the statement text, 0 when unknown. `context` says where in the
-    work of the statement it happened: a line of a COPY, a statement of a function.
+    `position` is the 1-based character offset in the statement text, or 0 if unknown. `context` describes where the
+    error occurred during execution, such as a line of COPY data or a statement in a function.
     """
 
     prefix = "Database error: "
@@ -95,12 +95,12 @@ class DatabaseError(Exception):
 
     @property
     def reaction(self) -> Reaction:
-        """The reaction open to the caller."""
+        """What the caller can do about this error."""
         return reaction_to(self.sqlstate)
 
     @property
     def is_retryable(self) -> bool:
-        """Whether the same request may succeed later or elsewhere."""
+        """Whether the same request may succeed later, or on another node."""
         return self.reaction in (Reaction.RETRY_TRANSACTION, Reaction.TRY_AGAIN)
 
     def __str__(self) -> str:
@@ -108,65 +108,65 @@ class DatabaseError(Exception):
 
 
 class ConsensusError(DatabaseError):
-    """A shard's Raft group cannot decide now: no leader, or leadership lost midway."""
+    """A shard's Raft group is unavailable: it has no leader, or lost its leader during the request."""
 
     prefix = "RAFT consensus error: "
     default_sqlstate = "57P03"
 
 
 class StorageError(DatabaseError):
-    """Bytes on disk cannot be written, or cannot be trusted."""
+    """Data cannot be written to disk, or stored data is corrupt."""
 
     prefix = "Storage error: "
     default_sqlstate = "58030"
 
 
 class QueryError(DatabaseError):
-    """The statement is wrong, violates a constraint, or asks for what is not supported."""
+    """The statement is invalid, violates a constraint, or uses an unsupported feature."""
 
     prefix = "Query error: "
     default_sqlstate = "42000"
 
 
 class NetworkError(DatabaseError):
-    """A peer or client cannot be reached, or does not speak the protocol."""
+    """A peer or client is unreachable, or violates the protocol."""
 
     prefix = "Network error: "
     default_sqlstate = "08P01"
 
 
 class TransactionError(DatabaseError):
-    """The transaction cannot go on: conflict, deadlock, wrong state, or unknown outcome."""
+    """The transaction cannot continue because of a conflict, a deadlock, an invalid state or an unknown outcome."""
 
     prefix = "Transaction error: "
     default_sqlstate = "40001"
 
 
 class NoLeaderError(TransactionError):
-    """Nothing was committed, because a shard has had no leader for long."""
+    """Nothing was committed, because a shard has had no leader for too long."""
 
 
 def unsupported(what: str, *, hint: str = "", position: int = 0) -> QueryError:
-    """The error for a PostgreSQL feature that is not here: `0A000`, never a wrong answer."""
+    """Return the 0A000 error for an unsupported PostgreSQL feature. We raise it rather than risk a wrong result."""
     return QueryError(f"{what} is not supported", "0A000", hint=hint, position=position)
 
 
 def too_deep() -> QueryError:
-    """The error for a statement whose nesting exceeds what the interpreter's stack bears."""
+    """Return the error for a statement that is nested too deeply for the interpreter's stack."""
     return QueryError("stack depth limit exceeded", "54001", hint="The statement is nested too deeply.")
 
 
 def disk_full(which: str) -> StorageError:
-    """The error of a write that is refused because disks are full."""
+    """Return the error for a write that is refused because disks are full."""
     return StorageError(
         f"could not store more data: {which}",
         "53100",
-        hint="Delete data, or give the disk more space. Reads, DELETE, TRUNCATE and DROP go on.",
+        hint="Delete data, or add disk space. Reads, DELETE, TRUNCATE and DROP still work.",
     )
 
 
 def serialization_failure(detail: str = "", *, cause: str = "update") -> TransactionError:
-    """The error for a transaction that must be retried from its start."""
+    """Return the error for a transaction that must be retried from the start."""
     return TransactionError(
         f"could not serialize access due to concurrent {cause}",
         "40001",
@@ -176,16 +176,16 @@ def serialization_failure(detail: str = "", *, cause: str = "update") -> Transac
 
 
 def declared_dead() -> TransactionError:
-    """The error of whatever a process does after it was taken off the roster."""
+    """Return the error for any operation in a process that has been removed from the roster."""
     return TransactionError(
         "terminating connection because this node was cut off from the cluster", "57P01", hint="Connect again."
     )
 
 
 def internal_error(error: BaseException) -> DatabaseError:
-    """The error that a client gets for a bug of ours; the log has the rest."""
+    """Return the error that a client receives for an internal bug. The details go to the log."""
     return DatabaseError(
         f"internal error: {type(error).__name__}: {error}",
         "XX000",
-        hint="This is a mistake in ShardForge. The node's error.log has the details.",
+        hint="This is a bug in ShardForge. The node's error.log has the details.",
     )

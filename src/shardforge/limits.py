@@ -1,17 +1,19 @@
-"""Sizes, counts and periods that must change no answer. Tests shrink them, so that small data takes the code of large.
+"""Declares *limits*: sizes, counts and intervals that must not affect results.
+
+Tests shrink them, so that small data exercises the code paths meant for large data.
 
     KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 1_000, small=3)
 
-A value is fixed when its module is imported, so it costs as little as any constant. The choice comes from the
-environment, which worker processes inherit. Its terms stand between commas, and the last one that applies wins:
+A value is fixed when its module is imported, so it costs no more than any constant. An environment variable, which
+worker processes inherit, selects the limits to shrink. It is a comma-separated list in which the last match wins:
 
     7                       a seed, which shrinks a quarter or a half of the limits
     all                     every limit
     txn.scan                the limits of a package or module, or a single one: `txn.scan.CHUNK_MAX`
-    -txn.scan               not these
+    -txn.scan               excludes these
 
-Any limit may be small while any other is not, so a constant that depends on a limit is computed from it.
-A number that is needed to read stored bytes is no limit.
+Any limit can be shrunk independently of the others, so a constant that depends on a limit must be computed from it. A
+number that is needed to decode stored data must not be a limit.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from random import Random
 from typing import Final
 
 VARIABLE: Final = "TEST_SHARDFORGE_LIMITS"
-"""It does not begin with `SHARDFORGE_`, because every release takes such a variable for a key of its configuration."""
+"""It does not start with `SHARDFORGE_`, because every release treats such a variable as a configuration key."""
 CHOICE: Final = os.environ.get(VARIABLE, "")
 
 _shrunk: Final[dict[str, float]] = {}
@@ -37,7 +39,7 @@ def declare[Number: (int, float)](module: str, name: str, usual: Number, *, smal
 
 
 def is_small(name: str, choice: str) -> bool:
-    """Whether a choice shrinks a limit. A seed's answer depends on no other limit, and on no order of imports."""
+    """Whether `choice` shrinks a limit. For a seed, the result is independent of other limits and of import order."""
     for term in reversed(choice.split(",")):
         if term.isdecimal():
             return Random(f"{term} {name}").random() < Random(term).choice((0.25, 0.5))
@@ -47,11 +49,11 @@ def is_small(name: str, choice: str) -> bool:
 
 
 def command(line: str) -> str:
-    """A shell command, so that it runs with the limits of this process."""
+    """Prefix a shell command so that it runs with this process's limits."""
     return f"{VARIABLE}={CHOICE} {line}" if CHOICE else line
 
 
 def report() -> str:
-    """The choice, and the small limits of the modules that are loaded. It is empty without a choice."""
+    """Describe the choice and the shrunk limits of the loaded modules. Returns "" if there is no choice."""
     values = " ".join(f"{name}={value}" for name, value in sorted(_shrunk.items()))
     return command(f"has shrunk these limits: {values or 'none'}") if CHOICE else ""

@@ -1,7 +1,7 @@
-"""The report of what a command has omitted, guessed or changed. PURE.
+"""Tracks the data that a command has omitted, guessed or changed. PURE.
 
-A command that copies data succeeds only if all of it arrives, because scripts read exit codes and not warnings.
-It adds each loss to one `Losses`, and calls `check` before it makes its result visible.
+A command that copies data succeeds only if all of it is copied intact, because scripts check exit codes and ignore
+warnings. The command adds each loss to a `Losses`, and calls `check` before it makes its result visible.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from typing import Final, NamedTuple
 from shardforge.errors import DatabaseError
 
 SHOWN_MAX: Final = 20
-"""An error lists this many losses of each kind, and counts the others."""
+"""An error lists at most this many losses of each kind, and counts the rest."""
 
 
 class Loss(NamedTuple):
-    """One thing that does not arrive as it was."""
+    """One item that is not copied intact."""
 
     kind: str
-    """The unit of acceptance, such as `large-objects`."""
+    """The category that the user accepts as a whole, such as `large-objects`."""
     what: str
     option: str
-    """What the user adds to the command to accept this kind of loss, and no other."""
+    """The command-line option that accepts exactly this kind of loss."""
 
 
 class LossError(DatabaseError):
@@ -40,7 +40,7 @@ class Losses:
         self._found: dict[Loss, None] = {}
 
     def add(self, kind: str, what: str, option: str = "") -> None:
-        """Record a loss. Its option is `--accept KIND`, unless the command has another one for it."""
+        """Record a loss. `option` defaults to `--accept KIND`."""
         self._found[Loss(kind, what, option or f"--accept {kind}")] = None
 
     @property
@@ -59,7 +59,7 @@ class Losses:
         return [loss for loss in self._found if loss.kind not in self._accepted]
 
     def check(self, hint: str = "") -> None:
-        """Raise LossError unless every loss is accepted. `hint` says what state is left, or how to avoid the loss."""
+        """Raise LossError unless every loss is accepted. `hint` describes the resulting state, or a remedy."""
         refused = self.refused
         if not refused:
             return

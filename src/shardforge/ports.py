@@ -1,7 +1,7 @@
-"""The doors to the world: what waiting code may ask for, and nothing else.
+"""Defines the *ports*: the only interfaces through which asynchronous code uses clocks, threads and the network.
 
-Each port has two implementations: the real one in `adapters/`, and the simulator's. Pure code takes no
-port; it takes time and randomness as arguments.
+Each port has two implementations: the real one in `adapters/`, and the simulator's. Pure code uses no ports, and takes
+time and randomness as arguments.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ from shardforge.ids import NodeId
 
 
 class Clock(Protocol):
-    """Time, in two kinds that must not be mixed."""
+    """Monotonic and wall-clock time, which must not be mixed."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since an arbitrary start, suspend included; never goes back."""
+        """Nanoseconds since an arbitrary start, including time suspended. Never decreases."""
         ...
 
     def wall_us(self) -> int:
-        """Microseconds since 1970-01-01 UTC; for people and now(), never for ordering."""
+        """Microseconds since 1970-01-01 UTC. For display and now(), never for ordering."""
         ...
 
     def busy_ns(self) -> tuple[int, int]:
-        """The nanoseconds for which the calling thread has run, and those for which it has waited for a core."""
+        """The calling thread's CPU time and its time spent waiting for a core, in nanoseconds."""
         ...
 
     def spent(self) -> tuple[int, int]:
-        """The nanoseconds for which all threads have run, and the bytes that the calling one has read from disks."""
+        """The CPU time of all threads in nanoseconds, and the bytes that the calling thread has read from disk."""
         ...
 
     async def sleep(self, seconds: float) -> None:
@@ -39,31 +39,31 @@ class Clock(Protocol):
 
 
 Synced = Callable[[dict[int, OSError]], None]
-"""Gets the errors of the syncs that have failed, by descriptor."""
+"""A callback that receives the errors of the failed syncs, by file descriptor."""
 
 
 class Blocking(Protocol):
-    """Runs calls that block (fdatasync, long scans, checkpoints) away from the event loop."""
+    """Runs blocking calls (fdatasync, long scans, checkpoints) off the event loop."""
 
     async def run[T](self, call: Callable[[], T]) -> T:
-        """The result of `call()`, made on a thread; raises what it raises."""
+        """Run `call()` on a thread, and return its result or propagate its exception."""
         ...
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """Put what was written to one or more files on disk (fdatasync), side by side. The loop calls `done` then."""
+        """Sync one or more files concurrently (fdatasync), and then call `done` on the event loop."""
         ...
 
 
 class Threads(Blocking, Protocol):
-    """`Blocking`, as its owner has it."""
+    """`Blocking` plus `close`, which only the owner of the threads calls."""
 
     def close(self) -> None:
-        """Let accepted calls finish, and end the threads."""
+        """Wait for the submitted calls to finish, and stop the threads."""
         ...
 
 
 def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequence[int], done: Synced) -> None:
-    """`Blocking.sync_files` by one `run` for each file."""
+    """Implement `Blocking.sync_files` with one `run` per file."""
     errors: dict[int, OSError] = {}
 
     async def one(descriptor: int) -> None:
@@ -73,162 +73,162 @@ def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequ
             errors[descriptor] = error
 
     def ended(syncs: Future[list[None]]) -> None:
-        given_up = {file: OSError(ECANCELED, "the sync was given up") for file in descriptors}
+        given_up = {file: OSError(ECANCELED, "the sync was abandoned") for file in descriptors}
         done(errors if syncs.exception() is None else given_up)
 
     gather(*map(one, descriptors)).add_done_callback(ended)
 
 
 class AuditFile(Protocol):
-    """The file of the audit log. No call blocks."""
+    """The audit log file. No method blocks."""
 
     @property
     def problem(self) -> str:
-        """Why lines are not being written; empty while they are."""
+        """The reason why writes are failing, or "" if they succeed."""
         ...
 
     @property
     def is_full(self) -> bool:
-        """Whether the queue has reached its bound, so that whoever can wait should `flush` first."""
+        """Whether the queue is full. A caller that can wait should then `flush` first."""
         ...
 
     @property
     def size(self) -> int:
-        """The bytes of the file at the last write."""
+        """The file size in bytes at the last write."""
         ...
 
     @property
     def size_max(self) -> int:
-        """The size at which it counts as unwritable; 0: none."""
+        """The size at which the file is treated as unwritable, or 0 for no limit."""
         ...
 
     def append(self, line: str) -> bool:
-        """Queue a line; False if it is dropped, because the file fails and the queue is full."""
+        """Queue a line. Returns False if the line is dropped, because writes are failing and the queue is full."""
         ...
 
     async def flush(self) -> str:
-        """Wait until the queued lines are written, or probe the file if there are none; the problem, if any."""
+        """Wait until the queued lines are written, or probe the file if there are none. Returns any problem."""
         ...
 
 
 class MachineMemory(NamedTuple):
-    """Memory that the processes of one machine share: a page for each, which only that process writes.
+    """Shared memory of one machine's processes. Each process has a page that only it writes.
 
-    Others see the writes to a page in the order in which they were made. The processes have one monotonic clock.
+    Other processes see the writes to a page in the order in which they were made. All share one monotonic clock.
     """
 
     pages: Sequence[memoryview]
     place: int
-    """The number of this process's page. The machine's first process has page 0."""
+    """The index of this process's page. The machine's first process has page 0."""
 
 
 CallHandler = Callable[[NodeId, bytes], "bytes | Awaitable[bytes]"]
-"""Answers the calls of one method: it gets the sender and the body. Raises DatabaseError to refuse.
+"""Handles the calls of one method, given the sender and the body. Raises DatabaseError to reject a call.
 
-It runs while the message is read. Either it answers at once, which costs no task, or it returns what is to be awaited:
-a future, or a coroutine, which becomes a task.
+It runs inline while the message is being read. It either returns the response directly, which needs no task, or returns
+an awaitable: a future, or a coroutine, which is run as a task.
 """
 
 CALL_SECONDS = 5.0
-"""How long a caller waits, unless it says otherwise."""
+"""The default timeout of a call."""
 
 
 def refused(error: Exception) -> Future[bytes]:
-    """The answer to a call that cannot be made."""
+    """Return a failed future, for a call that cannot be made."""
     answer: Future[bytes] = get_running_loop().create_future()
     answer.set_exception(error)
     return answer
 
 
 class Network(Protocol):
-    """Messages between the nodes of a cluster, by node id. A node never talks to itself through it.
+    """Messaging between the nodes of a cluster, addressed by node id. A node never uses it to message itself.
 
         network.serve("read", handler)                  # handler(sender, body) -> bytes, or an awaitable of bytes
         answer = await network.call(node, "read", body)
 
-    All calls of one turn of the event loop leave together, so those that are made together cost little.
+    All calls made in one event loop iteration are sent as a batch, so concurrent calls are cheap.
     """
 
     def set_address(self, node: NodeId, address: str) -> None:
-        """Where `node` is reached from now on, as "host:port"."""
+        """Set the "host:port" address of `node`."""
         ...
 
     def forget(self, node: NodeId) -> None:
-        """Close what is open to a node that left."""
+        """Close the connections to a node that has left."""
         ...
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send one frame now; it may be lost, also without a word. What arrives from one node keeps its order."""
+        """Send one frame immediately. It can be lost silently. Frames from one node arrive in order."""
         ...
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """As `send`, for a frame that only answers the node's frames. It keeps no order."""
+        """Like `send`, for a frame that only responds to the node's frames. Order is not guaranteed."""
         ...
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:
-        """The answer of the node's handler for `method`. Calls may overtake each other.
+        """Call the node's handler for `method`, and return a future for the response. Calls can be reordered.
 
-        The future raises a DatabaseError as the handler raised it, and NetworkError 08006 when no answer came in time
-        or none can come. In that case the call may or may not have been carried out, and may yet be. Whoever cancels
-        the future changes nothing at the other node.
+        The future raises the handler's DatabaseError, or NetworkError 08006 if the call timed out or no response can
+        arrive. In that case the call may or may not have been executed, and may still be executed later. Cancelling the
+        future has no effect on the other node.
         """
         ...
 
     def progress(self, node: NodeId) -> int:
-        """A number that grows when an answer comes from a node, however late, and while a long call or answer moves."""
+        """A counter that grows with each response from a node, even a late one, and during a long transfer."""
         ...
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Set the handler for the frames that arrive."""
+        """Set the handler for incoming frames."""
         ...
 
     def is_clear(self, node: NodeId) -> bool:
-        """Whether frames pass directly to a node and back, as far as is known, and few bytes wait to leave."""
+        """Whether the direct link to a node is believed to work in both directions, and its send queue is short."""
         ...
 
     def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler for the end of any connection to or from a node: frames may be lost with it."""
+        """Set the handler for when any connection to or from a node closes, which can lose frames."""
         ...
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler for a broken connection from a node: its process has ended, or the way to it is cut."""
+        """Set the handler for a broken incoming connection, which means that the node exited or is unreachable."""
         ...
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Let `handler` answer the calls of one method."""
+        """Register `handler` for the calls of one method."""
         ...
 
 
 class Upstream(Protocol):
-    """A replication connection to the source of a subscription. Its errors are NetworkErrors, whatever their codes."""
+    """A replication connection to a subscription's publisher. All its errors are NetworkErrors, with any SQLSTATE."""
 
     version: int
-    """The server's, as in server_version_num."""
+    """The server's version, as in server_version_num."""
 
     async def rows(self, command: str) -> list[list[str | None]]:
-        """The rows of a simple query as texts. A COPY or START_REPLICATION has none, and goes on with `receive`."""
+        """Run a simple query and return its rows as text. For COPY or START_REPLICATION, continue with `receive`."""
         ...
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """The next messages of a copy or a stream; none after `seconds`, and None at its end."""
+        """Return the next messages of a COPY or stream, an empty list after `seconds`, or None at the end."""
         ...
 
     def send(self, message: bytes, /) -> None:
-        """Send a message in a stream; outside one it is dropped."""
+        """Send a message on the stream. It is dropped if no stream is active."""
         ...
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         ...
 
 
 class Upstreams(Protocol):
-    """The way to other servers of PostgreSQL's protocol."""
+    """Opens connections to other servers that speak the PostgreSQL protocol."""
 
     async def shown(self, connection: str) -> str:
-        """A connection string without its secrets. Raises: 42601."""
+        """Return a connection string with its secrets removed. Raises: 42601."""
         ...
 
     async def connect(self, connection: str, application: str) -> Upstream:
-        """A connection with replication=database. Raises NetworkError."""
+        """Open a connection with replication=database. Raises NetworkError."""
         ...

@@ -1,8 +1,8 @@
-"""Clocks, sleep, randomness and sockets that stay real when a user's test replaces those of the standard library.
+"""Clocks, sleep, randomness and sockets that keep working when a user's test mocks the standard library.
 
-An embedded node shares its process with such tests. `mock.patch` and pytest-socket replace an attribute of a module,
-so a reference that was taken before is safe. freezegun also replaces every module's reference to Python's usual
-clocks, and time-machine replaces the wall clock inside the interpreter.
+An embedded node shares its process with such tests. `mock.patch` and pytest-socket replace a module attribute, so a
+reference taken earlier is safe. freezegun also replaces every module's reference to Python's usual clocks, and
+time-machine replaces the wall clock inside the interpreter.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ perf_counter: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_MONOTONI
 thread_time: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_THREAD_CPUTIME_ID)
 
 _Timespec: Final = ctypes.c_long * 2
-_libc_clock: Final = ctypes.PyDLL(None).clock_gettime  # CDLL would give the interpreter's lock away for each call
+_libc_clock: Final = ctypes.PyDLL(None).clock_gettime  # CDLL would release the GIL on each call
 
 
 def wall_ns() -> int:
@@ -37,7 +37,7 @@ def wall_ns() -> int:
 
 
 def require_threads() -> None:
-    """Raise RuntimeError if threads or their queues have been replaced by greenlets, among which a node would hang."""
+    """Raise RuntimeError if threads or their queues are monkey-patched with greenlets, which would hang a node."""
     if not isinstance(_thread.get_ident, BuiltinFunctionType) or queue.SimpleQueue is not _queue.SimpleQueue:
         raise RuntimeError(
             "a node inside this process needs real threads, which gevent or eventlet has replaced. In tests, call"
@@ -46,6 +46,6 @@ def require_threads() -> None:
 
 
 def accept(listening: Socket) -> Socket:
-    """The next connection. `socket.accept` would make it of whichever class its module has now."""
+    """Accept the next connection. `socket.accept` would use the module's current, possibly mocked, socket class."""
     descriptor, _address = listening._accept()  # type: ignore[attr-defined]
     return Socket(listening.family, listening.type, listening.proto, descriptor)

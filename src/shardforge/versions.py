@@ -1,10 +1,13 @@
-"""The cluster's version, which says what nodes may send and store (docs/internals/upgrades.md). PURE.
+"""Defines the cluster version, which controls what nodes can send and store (docs/internals/upgrades.md). PURE.
 
     if host.gate.allows(NewCall.since):
         ...  # the new message, command or stored form
 
-Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.
-Invariant: no gate allows a version before the data directories of all members refuse the releases that lack it.
+Only senders and writers check the gate. Readers accept both formats, because they may learn of a new version late. The
+version is distributed in the controller's address book. Before it is raised, each member *pins* its data directory to
+the new version.
+
+Invariant: no gate allows a version until every member's data directory rejects the releases that lack that version.
 """
 
 from __future__ import annotations
@@ -16,9 +19,9 @@ from shardforge.errors import QueryError
 
 
 class ClusterVersion(IntEnum):
-    """A version is named after the release that brings it.
+    """A cluster version, named after the release that introduced it.
 
-    Its number is also that of the protocol between nodes, and of the data directory's format.
+    Its number is also the version of the peer protocol and of the data directory format.
     """
 
     V0_6 = 6
@@ -26,25 +29,25 @@ class ClusterVersion(IntEnum):
 
     @property
     def label(self) -> str:
-        """The version as people see it, such as "0.6"."""
+        """The display form of the version, such as "0.6"."""
         return self.name.removeprefix("V").replace("_", ".")
 
 
 OLDEST: Final = min(ClusterVersion)
-"""The version of the previous release. Nodes of this release work in no cluster that has an older one."""
+"""The previous release's version. Nodes of this release cannot run in a cluster with an older version."""
 NEWEST: Final = max(ClusterVersion)
 
 type Age = tuple[int, int]
-"""The place of an address book among those of all controllers. The larger, the newer."""
+"""Orders the address books of all controllers. A larger value is newer."""
 
 
 def knows(release: str, version: ClusterVersion) -> bool:
-    """Whether a node of that release can work in a cluster of that version."""
+    """Whether a node of `release` can run in a cluster of `version`."""
     return _numbers(version.label) <= _numbers(release)
 
 
 def newest_known_to(release: str) -> ClusterVersion:
-    """The newest of these versions in which a member of that release can work."""
+    """Return the newest cluster version that a member of `release` supports."""
     return max((version for version in ClusterVersion if knows(release, version)), default=OLDEST)
 
 
@@ -53,34 +56,34 @@ def _numbers(release: str) -> tuple[int, ...]:
 
 
 class Declared(NamedTuple):
-    """What a descriptor's field says of itself: `limit: Annotated[int, Declared(since, copied=True)] = -1`."""
+    """Version metadata of a descriptor field: `limit: Annotated[int, Declared(since, copied=True)] = -1`."""
 
     since: ClusterVersion
     """Before this version, only the field's default may be stored."""
     copied: bool
-    """Whether a restored object, or one from a template database, keeps the value. If not, it gets the default."""
+    """Whether an object that is restored, or copied from a template, keeps the value. If not, it gets the default."""
     is_ignorable: bool = False
-    """Whether an earlier release may restore a backup without the field. If not, it refuses the backup."""
+    """Whether an earlier release can restore a backup by ignoring the field. If not, it rejects the backup."""
 
 
 class VersionState(NamedTuple):
-    """What a node keeps of the cluster's version on its disk."""
+    """The cluster version state that a node persists."""
 
     version: ClusterVersion
     pinned: ClusterVersion
-    """Releases that lack this version refuse the data directory. It is ahead of `version` during a raise."""
+    """Releases that lack this version refuse to open the data directory. It exceeds `version` during a raise."""
     pinned_at: Age = (0, 0)
-    """The newest book that has asked for a pin ahead of `version`."""
+    """The newest address book that requested a pin above `version`."""
 
     @classmethod
     def at(cls, version: ClusterVersion) -> VersionState:
-        """The state outside a raise."""
+        """Return the state in which no raise is in progress."""
         return cls(version, version)
 
     def after_hearing(self, version: int, proposed: int, age: Age) -> VersionState:
-        """The state after a book of that age, which names the cluster's version and the one that is proposed, or 0.
+        """Return the state after receiving an address book with the current and proposed (or 0) cluster versions.
 
-        Only a newer book takes a pin back, because the book of a former controller may come late.
+        Only a newer book can withdraw a pin, because a former controller's book may arrive late.
         """
         raised = ClusterVersion(max(self.version, version))
         asked = ClusterVersion(max(raised, min(proposed, NEWEST)))
@@ -90,17 +93,17 @@ class VersionState(NamedTuple):
 
 
 class VersionGate:
-    """The cluster's version as one process knows it. It only rises."""
+    """The cluster version as one process knows it. It never decreases."""
 
     def __init__(self, version: ClusterVersion = OLDEST) -> None:
         self.version = version
 
     def allows(self, since: ClusterVersion) -> bool:
-        """Whether the forms that came with a version may be sent and stored."""
+        """Whether the formats introduced in version `since` can be sent and stored."""
         return self.version >= since
 
 
 def too_early(what: str, since: ClusterVersion) -> QueryError:
-    """The refusal of a form that the cluster's version does not allow yet."""
+    """Return the error for a feature that the cluster version does not allow yet."""
     hint = "Finish the upgrade of all nodes, and reset cluster.hold_version."
     return QueryError(f"{what} cannot be used until the cluster's version is {since.label}", "55000", hint=hint)

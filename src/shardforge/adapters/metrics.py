@@ -78,10 +78,10 @@ class NodeCollector(Collector):
 
     def _sessions(self) -> Iterator[Metric]:
         telemetry = self._telemetry
-        build = GaugeMetricFamily("shardforge_build_info", "always 1; the labels tell", labels=["version", "compiled"])
+        build = GaugeMetricFamily("shardforge_build_info", "the release and build", labels=["version", "compiled"])
         build.add_metric([__version__, str(COMPILED).lower()], 1)
         yield build
-        yield GaugeMetricFamily("shardforge_connections", "client sessions now", value=telemetry.connections)
+        yield GaugeMetricFamily("shardforge_connections", "open client sessions", value=telemetry.connections)
         for name in (
             "connections_total",
             "connections_refused_total",
@@ -97,20 +97,20 @@ class NodeCollector(Collector):
         ):
             yield CounterMetricFamily(f"shardforge_{name}", name.replace("_", " "), value=getattr(telemetry, name))
         yield CounterMetricFamily(
-            "shardforge_fast_path_failures_total", "bugs that the ordinary way has hidden", fast_paths.failures.count
+            "shardforge_fast_path_failures_total", "fast-path bugs that caused a fallback", fast_paths.failures.count
         )
-        ways = CounterMetricFamily("shardforge_statement_ways_total", "statements by way", labels=["way", "outcome"])
+        ways = CounterMetricFamily("shardforge_statement_ways_total", "statements by path", labels=["way", "outcome"])
         for way, counted in telemetry.ways.items():
             ways.add_metric([way, "taken"], counted.taken)
             ways.add_metric([way, "declined"], counted.declined)
         yield ways
-        bulk = CounterMetricFamily("shardforge_bulk_jobs_total", "bulk work by way", labels=["kind", "way"])
+        bulk = CounterMetricFamily("shardforge_bulk_jobs_total", "bulk jobs by execution path", labels=["kind", "way"])
         for kind_and_way, jobs in sorted(telemetry.bulk_jobs.items()):
             bulk.add_metric(kind_and_way, jobs)
         yield bulk
-        yield _by_reason("columnar_refused_total", "large queries of rows", telemetry.columnar_refused_for)
-        yield _by_reason("plans_made_total", "misses of the plan cache", telemetry.plans_made_for)
-        yield _by_reason("planning_seconds_total", "time of those misses", telemetry.planning_seconds_for)
+        yield _by_reason("columnar_refused_total", "fallbacks to the row executor", telemetry.columnar_refused_for)
+        yield _by_reason("plans_made_total", "plan cache misses", telemetry.plans_made_for)
+        yield _by_reason("planning_seconds_total", "time spent planning", telemetry.planning_seconds_for)
         seconds = HistogramMetricFamily("shardforge_statement_seconds", "statement latency", labels=["kind"])
         done = CounterMetricFamily("shardforge_statements_total", "statements", labels=["kind", "outcome"])
         for kind, histogram in sorted(telemetry.statement_seconds.items()):
@@ -123,7 +123,7 @@ class NodeCollector(Collector):
 
 
 def _pauses() -> Iterator[Metric]:
-    turns = CounterMetricFamily("shardforge_long_turns_total", "turns of the event loop above 250 ms", labels=["cause"])
+    turns = CounterMetricFamily("shardforge_long_turns_total", "event loop stalls above 250 ms", labels=["cause"])
     for cause, count in long_turns.counts.items():
         turns.add_metric([cause], count)
     yield turns

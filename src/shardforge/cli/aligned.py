@@ -1,6 +1,6 @@
-"""Tables in psql's aligned and expanded layouts. PURE.
+"""Formats tables in psql's aligned and expanded layouts. PURE.
 
-Cells are never cut or wrapped. They are handled a column at a time, since a result may have millions.
+Cells are never truncated or wrapped. They are processed a column at a time, since a result can have millions of them.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from itertools import zip_longest
 from typing import Final, NamedTuple
 
 _CONTROL: Final = re.compile(r"[\x01-\x08\x0b-\x1f\x7f-\x9f]")
-"""A terminal would obey these. Tabs and newlines are laid out instead."""
+"""Control characters that a terminal would interpret. Tabs and newlines are excluded, since the layout handles them."""
 _SEPARATOR: Final = "\0"
-"""No text of a server has it."""
+"""Joins the cells of a column. It never occurs in text from a server."""
 
 
 class Column(NamedTuple):
-    """A column of texts. Numbers are aligned to the right."""
+    """A column of text cells. Numbers are right-aligned."""
 
     name: str
     cells: Sequence[str]
@@ -52,7 +52,7 @@ def aligned(columns: Sequence[Column]) -> Iterator[str]:
 
 
 def expanded(columns: Sequence[Column]) -> Iterator[str]:
-    """Yield the lines of a table with a row for each value. It must have a value."""
+    """Yield the lines of the expanded layout, which has a row for each value. There must be at least one value."""
     names, name_widths = _visible([column.name for column in columns])
     visible = [_visible(column.cells) for column in columns]
     left, right = max(name_widths), max(max(widths) for _, widths in visible)
@@ -67,7 +67,7 @@ def expanded(columns: Sequence[Column]) -> Iterator[str]:
 
 
 def _visible(cells: Sequence[str]) -> tuple[list[str], list[int]]:
-    """Return the cells with their control characters spelled out, and the width of each one's longest line."""
+    """Return the cells with control characters escaped, and the width of each cell's longest line."""
     if not cells:
         return [], []
     text = without_controls(_SEPARATOR.join(cells))
@@ -80,7 +80,7 @@ def _visible(cells: Sequence[str]) -> tuple[list[str], list[int]]:
 
 
 def without_controls(text: str) -> str:
-    """Return a text with its control characters spelled out, except tabs and newlines."""
+    """Escape the control characters in `text`, except tabs and newlines."""
     return _CONTROL.sub(_spelled, text)
 
 
@@ -95,7 +95,7 @@ def _without_tabs(line: str) -> str:
 
 
 def _as_wide(text: str) -> str:
-    """Return a text with one character for each position that this one takes on a terminal."""
+    """Return a string whose length is the display width of `text`, by repeating or dropping characters."""
     return text.translate({ord(character): character * _width(character) for character in set(text)})
 
 
@@ -106,7 +106,7 @@ def _width(character: str) -> int:
 
 
 def _padded(cells: list[str], widths: list[int], width: int, side: str, *, is_last: bool) -> list[str]:
-    """Return the cells with each line filled up to the border. The last column has no trailing blanks."""
+    """Pad each line of each cell to the column width. The last column gets no trailing spaces."""
     end = "" if is_last else " "
     if side == ">":
         return [" " * (width - own) + cell + end for cell, own in zip(cells, widths, strict=True)]
@@ -120,7 +120,7 @@ def _padded(cells: list[str], widths: list[int], width: int, side: str, *, is_la
 
 
 def _marked(cell: str) -> list[tuple[str, str]]:
-    """Return the lines of a cell, each with the mark that shows whether another follows."""
+    """Return the lines of a cell, each with its continuation mark: "+" if another line follows."""
     *continued, last = cell.split("\n")
     return [*((line, "+") for line in continued), (last, " ")]
 

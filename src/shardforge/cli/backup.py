@@ -1,4 +1,4 @@
-"""`shardforge backup` and `shardforge restore`: they run where they are typed, and ask any node of the cluster."""
+"""Implements `shardforge backup` and `shardforge restore`, which run on the client and can use any node."""
 
 from __future__ import annotations
 
@@ -32,20 +32,27 @@ if TYPE_CHECKING:
     from shardforge.backup.schedule.series import Spans
     from shardforge.client import AsyncClient
 
-app = typer.Typer(help="Make backups of a running cluster, and look after them.", no_args_is_help=True)
+app = typer.Typer(help="Create and manage backups of a running cluster.", no_args_is_help=True)
 
-Destination = Annotated[str, typer.Argument(help="A folder, or s3://BUCKET/FOLDER, gs://..., az://...")]
-KeyFile = Annotated[Path | None, typer.Option("--key-file", help="Encrypt, or decrypt, with this file.")]
-Tls = Annotated[bool, typer.Option("--tls", help="Use TLS, and trust the authorities of the system.")]
-Full = Annotated[bool, typer.Option("--full", help="Carry everything, not only what changed since the last one.")]
+Destination = Annotated[
+    str, typer.Argument(help="Where the backups are stored: a directory, s3://BUCKET/FOLDER, gs://... or az://...")
+]
+KeyFile = Annotated[
+    Path | None, typer.Option("--key-file", help="The key file that encrypts and decrypts the backups.")
+]
+Tls = Annotated[bool, typer.Option("--tls", help="Use TLS, and trust the system's certificate authorities.")]
+Full = Annotated[bool, typer.Option("--full", help="Take a full backup instead of an incremental one.")]
 TakeOver = Annotated[
-    bool, typer.Option("--take-over", help="Write to the place of another cluster, which is refused there from now on.")
+    bool,
+    typer.Option(
+        "--take-over", help="Take over another cluster's destination. That cluster can no longer write there."
+    ),
 ]
 
 EXIT_DAMAGED = 1
 EXIT_UNCHECKED = 3
 RUN_OUTAGE_SECONDS = 600.0
-"""The cluster cannot tell a `backup run` that was ended from one that fails, so it waits less than for its own."""
+"""The outage limit of `backup run`. Shorter than the schedule's, since a stopped command looks like a failing one."""
 
 
 def _client(remote: Remote) -> AsyncClient:
@@ -55,23 +62,23 @@ def _client(remote: Remote) -> AsyncClient:
 
 
 def seconds_in(text: str) -> int:
-    """A duration such as 90s, 10m, 12h, 7d or 2w, in seconds."""
+    """Parse a duration such as 90s, 10m, 12h, 7d or 2w into seconds."""
     try:
         return values.seconds_in(text)
     except ValueError:
-        raise typer.BadParameter(f'"{text}" is no duration such as 10m, 12h or 7d') from None
+        raise typer.BadParameter(f'"{text}" is not a duration such as 10m, 12h or 7d') from None
 
 
 def moment_in(text: str) -> datetime:
-    """A moment such as '2026-12-18 14:03:07', in this machine's time zone unless it names another."""
+    """Parse a time such as '2026-12-18 14:03:07'. Without a time zone, this machine's is used."""
     try:
         return datetime.fromisoformat(text).astimezone()
     except ValueError:
-        raise typer.BadParameter(f"\"{text}\" is no moment such as '2026-12-18 14:03:07'") from None
+        raise typer.BadParameter(f"\"{text}\" is not a time such as '2026-12-18 14:03:07'") from None
 
 
 def _run[T](work: Coroutine[Any, Any, T]) -> T:
-    """The work's result. Its warnings, such as those about damaged backups, go to stderr."""
+    """Run `work` and return its result. Its warnings, such as those about corrupt backups, go to stderr."""
     log, shown = logging.getLogger("shardforge.backup"), logging.StreamHandler()
     shown.setFormatter(logging.Formatter("shardforge: %(message)s"))
     log.addHandler(shown)
@@ -84,14 +91,14 @@ def _run[T](work: Coroutine[Any, Any, T]) -> T:
 
 
 async def _archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
-    from shardforge.backup.archive import Archive  # other commands need none of it
+    from shardforge.backup.archive import Archive  # imported lazily to keep other commands fast
     from shardforge.backup.place import StoredPlace
 
     return await Archive.open(StoredPlace(destination, create=create), key_file, create=create)
 
 
 async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
-    """Show a bar on a terminal while something works."""
+    """Run `work`, showing a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
     columns = (TextColumn(what), BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console, disable=not console.is_terminal, transient=True) as bar:
@@ -100,7 +107,7 @@ async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None
 
         def show(done: int, total: int) -> None:
             known = task.total or 0
-            if done == total or abs(total - known) > known / 20:  # each change makes the bar forget the speed
+            if done == total or abs(total - known) > known / 20:  # changing the total resets the speed estimate
                 bar.update(task.id, total=total)
             bar.update(task.id, completed=done)
 
@@ -110,12 +117,12 @@ async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None
 def _line(backup: Backup) -> str:
     from shardforge.backup.state import shown
 
-    what = "everything" if backup.full else "what has changed"
+    what = "everything" if backup.full else "changes only"
     size = filesize.decimal(backup.size)
     return f"backup {backup.id}: {what}, as of {shown(backup.time_us)}, {size} in {backup.seconds:.1f} s"
 
 
-# ---- making them ---------------------------------------------------------------------------------
+# ---- creating backups ----------------------------------------------------------------------------
 
 
 @app.command()
@@ -128,9 +135,9 @@ def create(
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
-    """Back up the whole cluster as of one moment, while it is used.
+    """Take a consistent backup of the whole cluster while it is running.
 
-    The next backup to the same place carries what has changed. An interrupted one goes on when this is run again.
+    Later backups to the same destination are incremental. To resume an interrupted backup, run the command again.
     """
     remote = with_tls(remote, tls)
 
@@ -151,12 +158,17 @@ def create(
 def run_(
     remote: Remote,
     destination: Destination,
-    every: Annotated[str, typer.Option("--every", help="How often, as 30s, 10m or 1h.")] = "10m",
-    keep: Annotated[str, typer.Option("--keep", help="Remove what is older, as 30d; by default nothing.")] = "",
+    every: Annotated[str, typer.Option("--every", help="The interval, such as 30s, 10m or 1h.")] = "10m",
+    keep: Annotated[
+        str, typer.Option("--keep", help="Delete backups older than this, such as 30d. By default, all are kept.")
+    ] = "",
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
-    """Back up every so often, with all changes in between, until Ctrl-C: any second can be restored."""
+    """Take backups at a fixed interval until Ctrl-C.
+
+    Each backup includes every change since the previous one, so you can restore to any second.
+    """
     seconds, kept = seconds_in(every), seconds_in(keep) if keep else 0
     _run(_repeat(destination, key_file, with_tls(remote, tls), seconds, kept))
 
@@ -167,23 +179,23 @@ async def _repeat(destination: str, key_file: Path | None, remote: Remote, every
     from shardforge.client.backups import RemoteCluster
 
     opening = partial(_archive, destination, key_file)
-    await opening(create=True)  # a wrong place or key ends the command
+    await opening(create=True)  # a wrong destination or key ends the command
     async with _client(remote) as client:
         terms = Terms(every, keep, RUN_OUTAGE_SECONDS)
         series = Series(RemoteCluster(client.call), opening, terms, _Printer(), lambda: time.time_ns() // 1000)
         running = asyncio.create_task(series.run())  # noqa: TID251
         for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, running.cancel)  # the next run goes on with a backup
+            asyncio.get_running_loop().add_signal_handler(number, running.cancel)  # the next run resumes the backup
         await asyncio.wait({running})
         if not running.cancelled():
             running.result()
 
 
 class _Printer:
-    """Prints what the series of `backup run` does."""
+    """Prints the progress of `backup run`."""
 
     def opened(self, place: str) -> None:
-        """The place's id is of no use to the reader."""
+        """Print nothing, since the destination's id is of no use to the user."""
 
     def made(self, backup: Backup, spans: Spans) -> None:
         typer.echo(_line(backup))
@@ -193,39 +205,42 @@ class _Printer:
 
         if isinstance(error, ForeignPlaceError):
             raise error
-        then = "the attempt goes on" if pause is None else f"the next attempt is in {pause:.0f} s"
+        then = "the attempt continues" if pause is None else f"the next attempt is in {pause:.0f} s"
         typer.echo(f"shardforge: {error} ({then})", err=True)
 
     def pruned(self, removed: Sequence[str], spans: Spans) -> None:
         for backup in removed:
-            typer.echo(f"backup {backup} is removed")
+            typer.echo(f"backup {backup} was deleted")
 
     def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
         if error is not None:
-            typer.echo(f"shardforge: {chore} fails: {error}", err=True)
+            typer.echo(f"shardforge: {chore} failed: {error}", err=True)
 
 
 @app.command()
-def key(file: Annotated[Path, typer.Argument(help="The file to make.", callback=local_path)]) -> None:
-    """Make a key file for encrypted backups. Without it they cannot be read: keep a copy on another machine."""
+def key(file: Annotated[Path, typer.Argument(help="The key file to create.", callback=local_path)]) -> None:
+    """Create a key file for encrypted backups.
+
+    The backups cannot be read without this file, so keep a copy on another machine.
+    """
     try:
         with create_file(file) as opened:
             opened.write(f"{secrets.token_hex(32)}\n".encode())
     except OSError as error:
-        fail(QueryError(f"{file} cannot be made: {error.strerror}", "58030"))
-    typer.echo(f"{file}: a new key")
+        fail(QueryError(f"{file} cannot be created: {error.strerror}", "58030"))
+    typer.echo(f"{file}: created a new key")
 
 
-# ---- looking after them --------------------------------------------------------------------------
+# ---- managing backups ----------------------------------------------------------------------------
 
 
 @app.command("list")
 def list_(
     destination: Destination,
     key_file: KeyFile = None,
-    json_: Annotated[bool, typer.Option("--json", help="Print the backups' manifests.")] = False,
+    json_: Annotated[bool, typer.Option("--json", help="Print the backups' manifests as JSON.")] = False,
 ) -> None:
-    """List the backups, the moments that can be restored, and the keys that are still needed."""
+    """List the backups, the times that can be restored, and the encryption keys that are still needed."""
     from shardforge.backup.archive import moments, timeline_of
     from shardforge.backup.state import shown
     from shardforge.backup.upkeep import key_lines
@@ -241,9 +256,9 @@ def list_(
 
         typer.echo(json.dumps(msgspec.to_builtins(backups), indent=2))
         return
-    table = Table("backup", "carries", "size", "took")
+    table = Table("backup", "contents", "size", "duration")
     for one in backups:
-        carries = "everything" if one.full else "every change" if one.since < one.until else "what has changed"
+        carries = "everything" if one.full else "every change" if one.since < one.until else "changes only"
         table.add_row(one.id, carries, filesize.decimal(one.size), f"{one.seconds:.1f} s")
     console = Console()
     console.print(table)
@@ -260,26 +275,32 @@ def list_(
 @app.command()
 def verify(
     destination: Destination,
-    backup: Annotated[str, typer.Argument(help="Only this backup, and those that it continues.")] = "",
-    trial: Annotated[bool, typer.Option("--restore", help="Also restore the newest into a node made for it.")] = False,
+    backup: Annotated[str, typer.Argument(help="Verify only this backup and the backups that it depends on.")] = "",
+    trial: Annotated[
+        bool, typer.Option("--restore", help="Also test the newest backup by restoring it into a temporary node.")
+    ] = False,
     key_file: KeyFile = None,
 ) -> None:
-    """Read backups and compare their checksums; exit code 1 when one is damaged."""
+    """Read backups and verify their checksums.
+
+    The exit code is 1 if a backup is corrupt.
+    """
     from shardforge.backup.upkeep import verify as look
 
     async def work() -> bool:
         archive = await _archive(destination, key_file)
         found = await _with_progress("verify", lambda progress: look(archive, backup, progress))
         if not found:
-            raise QueryError(f'there is no backup "{backup}" at that place', "58P01")
+            raise QueryError(f'there is no backup "{backup}" at that destination', "58P01")
         for one in found:
-            typer.echo(f"backup {one.backup}: {one.problem or 'whole'}")
+            typer.echo(f"backup {one.backup}: {one.problem or 'intact'}")
         whole = not any(one.problem for one in found)
         if whole and trial:
             from shardforge.cli.trial import trial_restore
 
             backups, newest = await archive.backups(), found[-1].backup
-            until = next((one.until for one in backups if one.stands_for(newest)), None)  # it may be merged by now
+            # It may have been merged since.
+            until = next((one.until for one in backups if one.stands_for(newest)), None)
             tried = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
             typer.echo("\n".join(tried.lines))
             whole = "broken" not in tried.states
@@ -294,10 +315,10 @@ def verify(
 @app.command()
 def prune(
     destination: Destination,
-    keep: Annotated[str, typer.Option("--keep", help="Any moment since then can be restored, as 30d.")],
+    keep: Annotated[str, typer.Option("--keep", help="How far back a restore must still be possible, such as 30d.")],
     key_file: KeyFile = None,
 ) -> None:
-    """Remove backups that are too old. What younger ones continue stays."""
+    """Delete old backups, except those that newer backups depend on."""
     from shardforge.backup.upkeep import prune as remove
 
     since = datetime.now().astimezone() - timedelta(seconds=seconds_in(keep))
@@ -306,7 +327,7 @@ def prune(
         return await remove(await _archive(destination, key_file), int(since.timestamp() * 1_000_000))
 
     for one in _run(work()):
-        typer.echo(f"backup {one} is removed")
+        typer.echo(f"backup {one} was deleted")
 
 
 # ---- restoring -----------------------------------------------------------------------------------
@@ -316,17 +337,22 @@ def prune(
 def restore(
     remote: Remote,
     destination: Destination,
-    to: Annotated[str, typer.Option("--to", help="The moment, as '2026-12-18 14:03:07'; by default the last.")] = "",
-    database: Annotated[str, typer.Option("--database", help="Only this database.")] = "",
-    table: Annotated[str, typer.Option("--table", help="Only this table of the database, as [SCHEMA.]NAME.")] = "",
-    name: Annotated[str, typer.Option("--as", help="What the database, or the table, is to be called.")] = "",
+    to: Annotated[
+        str, typer.Option("--to", help="The time to restore to, such as '2026-12-18 14:03:07'. By default, the latest.")
+    ] = "",
+    database: Annotated[str, typer.Option("--database", help="Restore only this database.")] = "",
+    table: Annotated[
+        str, typer.Option("--table", help="Restore only this table of --database, given as [SCHEMA.]NAME.")
+    ] = "",
+    name: Annotated[str, typer.Option("--as", help="Restore the database or table under this name.")] = "",
     accept: Accept = None,
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
-    """Restore a cluster into an empty one, or a database or table beside the living ones.
+    """Restore a backup, either in full into an empty cluster, or one database or table into a running cluster.
 
-    Nothing is seen of it before all of it is there. An interrupted restore goes on when this is run again.
+    The restored data becomes visible only when all of it is loaded. To resume an interrupted restore, run the command
+    again.
     """
     if table and not database:
         raise typer.BadParameter("--table needs --database")

@@ -1,4 +1,4 @@
-"""`shardforge cluster`: how a cluster is, in tables that fit a terminal or as JSON, and who is to leave it."""
+"""Implements `shardforge cluster`: status as tables or JSON, verification, node removal and the cluster key."""
 
 from __future__ import annotations
 
@@ -28,14 +28,16 @@ from shardforge.cluster.names import resolve
 from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
-    help="Look at a cluster, and take nodes out of it.",
+    help="Inspect a running cluster, remove nodes, and manage the cluster key.",
     no_args_is_help=True,
 )
 
-JsonOption = Annotated[bool, typer.Option("--json", help="Print the status document.")]
-WatchOption = Annotated[bool, typer.Option("--watch", help="Show it again every second.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of tables.")]
+WatchOption = Annotated[bool, typer.Option("--watch", help="Refresh the output every second.")]
 NodeOption = Annotated[str, typer.Option(help="The node's id or name.")]
-YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask, though shards will have too few copies.")]
+YesOption = Annotated[
+    bool, typer.Option("--yes", help="Do not ask for confirmation if shards would be left with too few replicas.")
+]
 
 WATCH_SECONDS = 1.0
 POLL_SECONDS = 0.2
@@ -47,7 +49,7 @@ EXIT_BY_HEALTH = {"healthy": 0, "degraded": 1, "unavailable": 3}
 
 
 def ask_status(remote: Remote | str) -> dict[str, Any]:
-    """The status document of a node's cluster. Raises DatabaseError."""
+    """Fetch the cluster's status document from a node. Raises DatabaseError."""
     status: dict[str, Any] = json.loads((Remote(remote) if isinstance(remote, str) else remote).ask("status"))
     return status
 
@@ -55,7 +57,7 @@ def ask_status(remote: Remote | str) -> dict[str, Any]:
 def _show(
     ask: Callable[[], dict[str, Any]], show: Callable[[dict[str, Any]], list[Table]], *, as_json: bool, watch: bool
 ) -> dict[str, Any]:
-    """Show a document, and return the last one."""
+    """Fetch and print a document, repeatedly if `watch` is set. Returns the last one fetched."""
     console, found = Console(markup=False), ask()
     if as_json:
         typer.echo(json.dumps(found, indent=2))
@@ -76,13 +78,15 @@ def status(
     remote: Remote,
     json_: JsonOption = False,
     watch: WatchOption = False,
-    locks: Annotated[bool, typer.Option("--locks", help="Who holds and awaits which lock, waiters first.")] = False,
-    jobs: Annotated[bool, typer.Option("--jobs", help="Each background job's last success and error.")] = False,
+    locks: Annotated[bool, typer.Option("--locks", help="Show lock waiters and holders, waiters first.")] = False,
+    jobs: Annotated[
+        bool, typer.Option("--jobs", help="Show each background job's last success and last error.")
+    ] = False,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit with 0 if it is healthy, 1 if degraded, 3 if unavailable.")
+        bool, typer.Option("--check", help="Exit with 0 if the cluster is healthy, 1 if degraded, 3 if unavailable.")
     ] = False,
 ) -> None:
-    """The cluster as a whole: health, nodes, shards."""
+    """Show the cluster's health, nodes and shards."""
     if locks:
         _show(lambda: json.loads(remote.ask("locks")), tables.locks, as_json=json_, watch=watch)
     show = tables.jobs if jobs else tables.whole
@@ -94,21 +98,21 @@ def status(
 @app.command()
 @with_remote
 def nodes(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
-    """The nodes: where they are, whether they are alive, what they hold."""
+    """List the nodes with their addresses, liveness and replica counts."""
     _show(partial(ask_status, remote), lambda found: [tables.nodes(found)], as_json=json_, watch=watch)
 
 
 @app.command()
 @with_remote
 def shards(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
-    """The shards: leaders, voters, learners, lag."""
+    """List the shards with their leaders, voters, learners and replication lag."""
     _show(partial(ask_status, remote), lambda found: [tables.shards(found)], as_json=json_, watch=watch)
 
 
 @app.command()
 @with_remote
 def events(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
-    """What happened since the present controller began."""
+    """List the cluster's recent events."""
     _show(partial(ask_status, remote), lambda found: [tables.events(found)], as_json=json_, watch=watch)
 
 
@@ -121,9 +125,9 @@ def verify(
         bool, typer.Option("--constraints", help="Also check all constraints and indexes against the rows.")
     ] = False,
 ) -> None:
-    """Compare all replicas byte for byte, under any load.
+    """Compare the replicas of every shard byte for byte. The cluster can stay under load.
 
-    Exit code 1 when replicas differ or something is broken, 3 when something could not be checked.
+    The exit code is 1 if replicas differ or a check fails, and 3 if something could not be checked.
     """
     found = compare_replicas(remote, quiet=json_)
     equal = all(shard["equal"] for shard in found)
@@ -135,7 +139,7 @@ def verify(
         for shard, replica in ((s, r) for s in found for r in s["replicas"] if r["error"]):
             typer.echo(f"shard {shard['id']}, node {replica['node']}: {replica['error']}", err=True)
         for at, key in cut.items():
-            typer.echo(f"broken: the shard boundary {at} continues the key {key}, whose row can be lost")
+            typer.echo(f"broken: the shard boundary {at} has the key {key} as a prefix, so that key's row can be lost")
             typer.echo("  Upgrade all nodes, stop the table's writers, and merge the two shards.")
     states = set()
     if constraints:
@@ -152,21 +156,27 @@ def verify(
 @app.command()
 @with_remote
 def leave(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
-    """Move a node's replicas away, and then have it leave. The first process of a machine takes the others along."""
+    """Move a node's replicas to other nodes, and then remove it from the cluster.
+
+    Removing the first process of a machine also removes the machine's other processes.
+    """
     _take_out(remote, "leave", node, yes=yes)
 
 
 @app.command()
 @with_remote
 def decommission(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
-    """Do without a node that will not come back."""
+    """Remove a node that is permanently down from the cluster."""
     _take_out(remote, "decommission", node, yes=yes)
 
 
 @app.command()
 def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any member.")] = Path("data")) -> None:
-    """Print the secret with which a new node joins. Run this on the machine of a node."""
-    from shardforge.storage.layout import DataDirectory  # other commands need none of it
+    """Print the cluster key, the secret that a new node needs to join.
+
+    Run this on a machine that hosts a node.
+    """
+    from shardforge.storage.layout import DataDirectory  # imported lazily to keep other commands fast
 
     try:
         secret, *_ = DataDirectory.key_in(data_dir)
@@ -175,7 +185,7 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
     except DatabaseError as error:
         fail(error)
     if not secret:
-        hint = "Name the directory of a member. A cluster has its key once a node of this version has led it."
+        hint = "Pass a member's data directory. A cluster gets its key when a node of this release first leads it."
         fail(StorageError(f'data directory "{data_dir}" has no cluster key', "F0000", hint=hint))
     typer.echo(secret)
 
@@ -183,19 +193,28 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
 @app.command()
 @with_remote
 def rotate_key(remote: Remote) -> None:
-    """Replace the cluster key while the nodes run. The old key, and nodes that have left, are then refused."""
+    """Replace the cluster key without downtime.
+
+    Afterwards the old key is rejected, and so are nodes that have left the cluster.
+    """
     members, goal = _active_members(remote), _ask_rotation(remote, 0)[0]
     try:
         _await_rotation(remote, goal)
         while gone := members - (members := _active_members(remote)):
-            typer.echo(f"node {min(gone)} was taken out meanwhile and may know the new key: rotating again", err=True)
+            typer.echo(
+                f"node {min(gone)} was removed during the rotation and may know the new key: rotating again", err=True
+            )
             _await_rotation(remote, _ask_rotation(remote, 0)[0])
     except KeyboardInterrupt, DatabaseError:
-        typer.echo("The key may still change, but nobody is known to be locked out. Run this command again.", err=True)
+        typer.echo(
+            "The rotation may still finish, but the old key may still be valid. Run this command again.", err=True
+        )
         raise
-    typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")
+    typer.echo(
+        "The cluster has a new key. Print it with `shardforge cluster key`, and update the key files for new nodes."
+    )
     if remote.tls or remote.node.tls_ca:
-        typer.echo("A node's certificate still admits it. To lock that out, change the authority.")
+        typer.echo("A removed node's certificate is still accepted. To revoke it, replace the certificate authority.")
 
 
 def _active_members(remote: Remote) -> set[int]:
@@ -203,7 +222,7 @@ def _active_members(remote: Remote) -> set[int]:
 
 
 def _ask_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
-    """A rotation's goal, whether it is done, and what it waits for. The goal 0 requests a new one."""
+    """Return a key rotation's goal, whether it is done, and what it is waiting for. Goal 0 starts a new rotation."""
     goal, done, obstacle = msgspec.msgpack.decode(remote.ask("key.rotate", msgspec.msgpack.encode(goal)))[:3]
     return goal, done, obstacle
 
@@ -214,7 +233,7 @@ def _await_rotation(remote: Remote, goal: int) -> None:
         try:
             _, done, obstacle = _ask_rotation(remote, goal)
             answered = time.monotonic()
-        except DatabaseError:  # the last step ends this connection too, and the controller may change
+        except DatabaseError:  # the last step also closes this connection, and the controller may change
             if time.monotonic() > answered + SILENCE_SECONDS:
                 raise
             done, obstacle = False, told
@@ -227,7 +246,7 @@ def _await_rotation(remote: Remote, goal: int) -> None:
 
 
 def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:
-    """Ask for it, and show how far it is until the node is gone."""
+    """Request the removal of a node, and show progress until the node is gone."""
     found = ask_status(remote)
     node = resolve(found, given)
     if not yes and (loss := copies_lost(found, node)):
@@ -250,27 +269,28 @@ def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:
 
 
 def copies_lost(found: dict[str, Any], node: int) -> str:
-    """A warning if shards would have fewer voters than they should without a node; else ""."""
+    """Return a warning if removing the node would leave shards with too few voters, or "" otherwise."""
     machines = {one["machine"] for one in found["nodes"] if one["state"] == "active" and not one["observer"]}
     left, wanted = len(machines - {node}), found["copies_wanted"]
     if node not in machines or not 0 < left < wanted:
         return ""
     if left < wanted - 1 and not any(one["id"] == node and one["alive"] for one in found["nodes"]):
         return (
-            f"Without node {node}, fewer disks would have each commit. So it keeps its votes, and this command waits,"
-            " until you add a node or lower replication.factor."
+            f"Without node {node}, each commit would be on fewer disks. The node keeps its votes, and this command"
+            " waits, until you add a node or lower replication.factor."
         )
     risks = {1: "A commit would be acknowledged when one disk has it. ", 2: "Commits would need both nodes. "}
-    return (
-        f"Without node {node}, each shard has {left} of {wanted} voters. {risks.get(left, '')}Better add a node first."
-    )
+    return f"Without node {node}, each shard has {left} of {wanted} voters. {risks.get(left, '')}Add a node first."
 
 
 def _confirm(warning: str) -> None:
-    """Go on only after a yes. A program that gives no answer is only warned: it may be older than the question."""
+    """Ask for confirmation, and exit if it is declined.
+
+    A script that supplies no answer only gets the warning, since it may have been written before the prompt existed.
+    """
     typer.echo(warning, err=True)
     if sys.stdin.isatty():
-        agreed = typer.confirm("Go on?", err=True)
+        agreed = typer.confirm("Continue?", err=True)
     else:
         answer = sys.stdin.readline() if select.select([sys.stdin], [], [], POLL_SECONDS)[0] else ""
         agreed = not answer or answer.strip().lower() in ("y", "yes")

@@ -1,4 +1,4 @@
-"""A cluster's state as tables that fit a terminal, from the documents that its nodes answer with."""
+"""Formats the status documents that nodes return as tables that fit a terminal."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from rich.text import Text
 from shardforge.cli.standby import shown_moment
 
 LISTED_MAX = 20
-"""The status lists this many shards at most."""
+"""The maximum number of shards that `cluster status` lists."""
 SPANS_LISTED = 3
 ALIKE_MAX = 3
-"""More replicas of one node with the same kind of problem share a line."""
+"""If more replicas of one node than this have the same kind of problem, they are summarized in one row."""
 
 
 def whole(found: dict[str, Any]) -> list[Table]:
-    """The cluster's health, its nodes and its shards. Of many shards it lists only those that are unavailable."""
+    """Return the tables of health, nodes and shards. If there are many shards, only unavailable ones are listed."""
     tables = [summary(found), nodes(found), *problems(found), *jobs(found, failing=True)]
     if len(found["shards"]) <= LISTED_MAX:
         return [*tables, shards(found)]
@@ -32,13 +32,13 @@ def whole(found: dict[str, Any]) -> list[Table]:
 
 
 def summary(found: dict[str, Any]) -> Table:
-    """The cluster in a few lines."""
+    """Return a short summary of the cluster."""
     table = Table.grid(padding=(0, 2))
     controller_node = found["serving_node"]
     table.add_row("health", found["summary"])
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
     table.add_row("version", _version(found))
-    table.add_row("controller", "nobody: read only" if controller_node is None else f"node {controller_node}")
+    table.add_row("controller", "none (read-only)" if controller_node is None else f"node {controller_node}")
     for row in _role(found):
         table.add_row(*row)
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
@@ -52,40 +52,42 @@ def summary(found: dict[str, Any]) -> Table:
             free = f"{node['disk_free_bytes'] / 1e6:.0f} of {node['disk_bytes'] / 1e6:.0f} MB free"
             table.add_row(f"disk of node {node['id']}", f"{node['disk']}: {free}")
         if count := len(node.get("repaired", ())):
-            table.add_row(f"disk of node {node['id']}", f"it has lost bytes ({count}): see its logs/error.log")
+            table.add_row(
+                f"disk of node {node['id']}", f"corruption was repaired ({count}): see the node's logs/error.log"
+            )
     return table
 
 
 def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
-    """The lines of a cluster that takes no writes."""
+    """Return the summary rows for a standby or demoted cluster."""
     role, standby = found.get("role", "primary"), found.get("standby")
     if role == "primary":
         return []
     if standby is None:
-        return [("role", f"{role}: it takes no writes until `shardforge standby promote`")]
+        return [("role", f"{role}: read-only until `shardforge standby promote`")]
     place = standby["place"] or "another cluster"
     rows = [("role", f"standby of {place}{', which is being promoted' if standby['promoting'] else ''}")]
     if standby["moment_us"] is None:
         rows.append(("has commits up to", "nothing yet"))
     else:
-        delay = f" ({standby['delay_seconds']:.0f} s on purpose)" if standby["delay_seconds"] else ""
+        delay = f" ({standby['delay_seconds']:.0f} s configured delay)" if standby["delay_seconds"] else ""
         rows.append(("has commits up to", shown_moment(standby["moment_us"])))
         rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
     if standby.get("state") == "comparing":
-        rows.append(("state", "it compares all rows with the backups"))
+        rows.append(("state", "comparing all rows with the backups"))
     if compared := standby.get("last_comparison"):
         rows.append(("last comparison", f"at {shown_moment(compared['moment_us'])}, because {compared['reason']}"))
     if standby["failing"]:
-        rows.append(("following fails", standby["error"] or "a superuser sees why"))
+        rows.append(("replication error", standby["error"] or "only superusers can see the error"))
     return rows
 
 
 def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
-    """The lines about backups. Only a controller tells of them."""
+    """Return the summary rows about backups. Only the controller reports them."""
     if backups is None:
         return []
     schedule = f"every {backups['every_seconds']} s" + (f" to {to}" if (to := backups["destination"]) else "")
-    last = f"the last one is of {_time(backups['last_backup'])}" if backups["last_backup"] else "there is none"
+    last = f"the latest is from {_time(backups['last_backup'])}" if backups["last_backup"] else "no backup yet"
     state = {
         "on": f"{schedule}; {last}",
         "failing": f"FAILING since {_time(backups['failing_since'])}: {schedule}; {last}",
@@ -98,9 +100,9 @@ def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
         end = "" if span["from"] == span["to"] else f" to {_time(span['to'])}"
         lines.append(("can be restored", f"{_time(span['from'])}{end}"))
     if backups["moments"][:-SPANS_LISTED]:
-        lines.insert(1, ("can be restored", "earlier moments, which `shardforge backup list` shows"))
+        lines.insert(1, ("can be restored", "also earlier times: see `shardforge backup list`"))
     if chores := backups["failing_chores"]:
-        lines.append(("beside the backups", f"FAILING: {', '.join(chores)}"))
+        lines.append(("backup maintenance", f"FAILING: {', '.join(chores)}"))
     if error := backups["last_error"]:
         lines.append(("last backup error", f"{_time(error['at'])}: {error['message'] or error['sqlstate']}"))
     return lines
@@ -116,7 +118,7 @@ def _version(found: dict[str, Any]) -> str:
 
 
 def nodes(found: dict[str, Any]) -> Table:
-    """A line a node. A machine's further processes stand below its first one."""
+    """Return a table with one row per node. A machine's additional processes are listed below its first one."""
     table = _wide("node", "address", "release", "state", "role", "alive", "ctrl", "holds", "leads", "silent", gap=1)
     for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
         table.add_row(
@@ -144,7 +146,7 @@ def _order(row: tuple[int, dict[str, Any]]) -> tuple[int, int]:
 
 
 def shards(found: dict[str, Any]) -> Table:
-    """A line a shard."""
+    """Return a table with one row per shard."""
     table = _wide("shard", "leader", "voters", "learners", "term", "applied", "lag", "MB", "healthy")
     for shard in found["shards"]:
         lag = max(shard["lag"].values(), default=0)
@@ -163,11 +165,11 @@ def shards(found: dict[str, Any]) -> Table:
 
 
 def problems(found: dict[str, Any]) -> list[Table]:
-    """The replicas that do not do what they are there for, node by node; nothing where all of them do."""
+    """Return a table of the replicas that have problems, ordered by node, or no table if there are none."""
     alike: dict[tuple[int, str], list[tuple[int, str]]] = {}
     for shard in found["shards"]:
         for node, problem in shard.get("problems", {}).items():
-            kind = problem.partition(" ")[0]  # figures and reasons come later
+            kind = problem.partition(" ")[0]  # the rest of the text has figures and reasons
             alike.setdefault((int(node), kind), []).append((shard["id"], problem))
     table = Table("shard", "node", "problem", box=box.SIMPLE_HEAD, show_edge=False)
     for (node, _), replicas in sorted(alike.items()):
@@ -183,7 +185,7 @@ def problems(found: dict[str, Any]) -> list[Table]:
 
 
 def jobs(found: dict[str, Any], *, failing: bool = False) -> list[Table]:
-    """A line for each background job of each node, or only for those that keep `failing`."""
+    """Return a table of each node's background jobs, or only of the failing ones if `failing` is set."""
     table = Table("node", "job", "state", "last success", "last error", box=box.SIMPLE_HEAD, show_edge=False)
     for node in found["nodes"]:
         if node.get("jobs") is None and not failing:
@@ -192,7 +194,7 @@ def jobs(found: dict[str, Any], *, failing: bool = False) -> list[Table]:
             if job["failing"] or not failing:
                 state = "FAILING" if job["failing"] else "running" if job["running"] else "ended"
                 success = _second(job["succeeded_us"])
-                error = f"{_second(job['failed_us'])}: {job['error'] or 'a superuser sees why'}"
+                error = f"{_second(job['failed_us'])}: {job['error'] or 'only superusers can see the error'}"
                 table.add_row(str(node["id"]), job["name"], state, success, Text(error if job["failures"] else "-"))
     return [table] if table.row_count else []
 
@@ -202,7 +204,7 @@ def _second(us: int) -> str:
 
 
 def locks(found: dict[str, Any]) -> list[Table]:
-    """Locks on tables and rows, a line each."""
+    """Return one table each for table locks and row locks."""
     on_tables = Table("table", "session", "mode", "granted")
     for lock in found["tables"]:
         on_tables.add_row(lock["table"], str(lock["pid"] or "-"), lock["mode"], _yes(lock["granted"]))
@@ -220,7 +222,7 @@ def locks(found: dict[str, Any]) -> list[Table]:
 
 
 def events(found: dict[str, Any]) -> Table:
-    """A line an event. Their ages go by this machine's clock."""
+    """Return a table with one row per event. Ages are computed from this machine's clock."""
     table, now = Table("seconds ago", "event"), datetime.now(UTC).timestamp()
     for event in found["events"]:
         table.add_row(f"{max(0.0, now - event['at_us'] / 1e6):.0f}", event["event"])
@@ -228,12 +230,12 @@ def events(found: dict[str, Any]) -> Table:
 
 
 def _wide(*headers: str, gap: int = 2) -> Table:
-    """A table of so many columns that lines between them would not leave room for what is in them."""
+    """Return a table without vertical borders, to leave room for many columns."""
     columns = [Column(header, no_wrap=True) for header in headers]
     return Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, gap - 1, 0, 0))
 
 
-def _yes(value: bool) -> str:  # a cell
+def _yes(value: bool) -> str:
     return "yes" if value else "no"
 
 
@@ -242,7 +244,7 @@ def _list(values: list[int]) -> str:
 
 
 def replicas(found: Sequence[dict[str, Any]]) -> Table:
-    """A line a shard that was verified."""
+    """Return a table with one row per verified shard."""
     table = Table("shard", "entry", "pairs", "MB", "digest", "equal", Column("replicas", no_wrap=True))
     for shard in found:
         digested = [replica for replica in shard["replicas"] if not replica["error"]]

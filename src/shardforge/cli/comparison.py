@@ -1,4 +1,4 @@
-"""`shardforge cluster verify`: has the replicas of each shard compared, while shards merge and change their leaders."""
+"""Compares the replicas of each shard for `shardforge cluster verify`, tolerating merges and leader changes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from shardforge.rpc.calls import PATIENT_SECONDS
 ATTEMPTS_MAX: Final = 40
 RETRY_SECONDS: Final = 0.25
 _RETRIED: Final = (ConsensusError.default_sqlstate, "42704")
-"""The shard has no leader or a new one, or it was merged."""
+"""SQLSTATEs which mean that the shard has no leader, has a new leader, or was merged."""
 
 
 def compare_replicas(remote: Remote, *, quiet: bool) -> list[dict[str, Any]]:
-    """The comparison of each shard, with a progress bar meanwhile. Raises DatabaseError."""
+    """Compare each shard's replicas, showing a progress bar, and return the results. Raises DatabaseError."""
     console, shards, failures = Console(stderr=True), _shards(remote), 0
     found: dict[int, dict[str, Any]] = {}
     with Progress(console=console, disable=quiet or not console.is_terminal) as progress:
@@ -52,7 +52,7 @@ def _shards(remote: Remote) -> list[int]:
 
 
 def _heirs(before: list[int], now: list[int], compared: set[int]) -> set[int]:
-    """The shards that have absorbed one which was not compared yet. A shard absorbs the next one."""
+    """Return the shards that have absorbed a shard that was not yet compared. A merge absorbs the next shard."""
     heirs, survivor = set(), before[0]
     for shard in before:
         if shard in now:

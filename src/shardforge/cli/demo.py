@@ -1,4 +1,4 @@
-"""`shardforge demo`: a local cluster of real processes with sample data, in one command."""
+"""Implements `shardforge demo`, which runs a local cluster of real processes with sample data."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ def _node(folder: Path, number: int) -> NodeProcess:
 
 
 def demo(
-    nodes: Annotated[int, typer.Option(min=1, max=9, help="How many nodes.")] = 3,
+    nodes: Annotated[int, typer.Option(min=1, max=9, help="The number of nodes.")] = 3,
     data_dir: Annotated[
         Path | None,
-        typer.Option(help="An empty folder for the nodes' data; a temporary one by default.", callback=local_path),
+        typer.Option(help="An empty directory for the nodes' data. By default, a temporary one.", callback=local_path),
     ] = None,
 ) -> None:
     """Run a local cluster with sample data until Ctrl-C."""
@@ -60,8 +60,8 @@ def demo(
             typer.echo(f"    psql -h 127.0.0.1 -p {node.port} -U shardforge shardforge")
         typer.echo(f"\nor to all of them:\n\n    host={hosts} port={ports} user=shardforge dbname=shardforge")
         typer.echo(f"\n{running[0].greeting.strip().splitlines()[-1]}")  # the address of its console
-        typer.echo(f"Or look at it with: shardforge cluster status --host {running[-1].address}")
-        for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background job begins with SIGINT ignored
+        typer.echo(f"Or check its status with: shardforge cluster status --host {running[-1].address}")
+        for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts background jobs with SIGINT ignored
             signal.signal(number, signal.default_int_handler)
         try:
             typer.echo("Ctrl-C stops it.")
@@ -71,8 +71,8 @@ def demo(
 
 
 def _load(dsn: str) -> None:
-    """Put the sample data in."""
-    import psycopg  # a quarter of a second, which other commands are spared
+    """Load the sample data."""
+    import psycopg  # imported lazily, since it takes a quarter of a second
 
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute(SAMPLE)

@@ -1,6 +1,6 @@
-"""Sends SQL to a server, and prints its answers as psql does: rows to standard output, messages to standard error.
+"""Sends SQL to a server and prints the results as psql does: rows to stdout, messages to stderr.
 
-It calls libpq directly, which has the server's text of each value and psql's wording of each error.
+It calls libpq directly, to get each value in the server's text format and each error in psql's wording.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LINES_A_WRITE: Final = 1000
 
 
 class Exchange:
-    """One connection, and how its results are laid out."""
+    """One connection and its output format."""
 
     def __init__(self, connection: psycopg.Connection[Any], script: Script) -> None:
         self._connection = connection
@@ -34,16 +34,16 @@ class Exchange:
         self._pgconn.nonblocking = 0
         self._pgconn.notice_handler = lambda notice: self.warn(notice.error_message)
         self.script = script
-        """Where the current statement comes from, and the data of its COPY."""
+        """The source of the current statement and of its COPY data."""
         self.is_expanded = False
 
     def run(self, sql: bytes, *, is_quiet: bool = False) -> bool:
-        """Send a text as one message, and return whether all of it succeeded. Ctrl-C cancels it.
+        """Send `sql` as one query message, and return whether all its statements succeeded. Ctrl-C cancels it.
 
         Raises psycopg.OperationalError if the connection is lost.
         """
-        if b"\0" in sql:  # libpq would send only what comes before it
-            return self.fail("a statement cannot hold the byte 0")
+        if b"\0" in sql:  # libpq would truncate the query at the NUL byte
+            return self.fail("a statement cannot contain a NUL byte")
         self._pgconn.send_query(sql)
         succeeded, copied_out = True, False
         while True:
@@ -61,7 +61,7 @@ class Exchange:
                 elif result.status == ExecStatus.FATAL_ERROR:
                     succeeded = False
                     self.warn(result.error_message)
-                elif not copied_out and not is_quiet:  # the tag would become a part of the data
+                elif not copied_out and not is_quiet:  # the command tag would mix with the COPY data
                     self._print_result(result)
                 copied_out = result.status == ExecStatus.COPY_OUT
             except KeyboardInterrupt:
@@ -96,11 +96,11 @@ class Exchange:
             self.print([tag.decode()])
 
     def print_rows(self, result: PGresult, title: str = "") -> None:
-        """Print a result with the number of its rows."""
+        """Print a result and its row count."""
         count, get_value, columns = result.ntuples, result.get_value, []
         for number in range(result.nfields):
             values = [result.fname(number) or b"", *[get_value(row, number) or b"" for row in range(count)]]
-            if result.fformat(number):  # of a binary cursor, psql shows what comes before the first byte 0
+            if result.fformat(number):  # like psql, show a binary cursor's values up to the first NUL byte
                 values = [bytes(value).partition(b"\0")[0] for value in values]
             name, *cells = self.decode(b"\0".join(values)).split("\0")
             columns.append(Column(name, cells, result.ftype(number) in _NUMBERS))
@@ -122,7 +122,7 @@ class Exchange:
         sys.stdout.buffer.flush()
 
     def decode(self, data: bytes) -> str:
-        """Return a text that `print` turns into the same bytes."""
+        """Decode server bytes so that `print` writes the same bytes back."""
         return data.decode(self._connection.info.encoding, "surrogateescape")
 
     def print(self, lines: Iterable[str]) -> None:
@@ -132,17 +132,20 @@ class Exchange:
             self._write(sys.stdout, "\n".join([*some, ""]))
 
     def _write(self, stream: TextIO, text: str) -> None:
-        """Messages, notifications and definitions hold texts of other users, which must not control a terminal."""
+        """Write `text`, escaping control characters on a terminal.
+
+        Messages, notifications and definitions contain other users' text, which must not control the terminal.
+        """
         shown = without_controls(text) if stream.isatty() else text
         stream.buffer.write(shown.encode(self._connection.info.encoding, "surrogateescape"))
 
     def warn(self, message: bytes) -> None:
-        """Write a message with its newline to standard error, after all output so far."""
+        """Write a newline-terminated message to stderr, after flushing stdout."""
         sys.stdout.buffer.flush()
         self._write(sys.stderr, self.decode(self.script.location + message))
         sys.stderr.buffer.flush()
 
     def fail(self, message: str) -> bool:
-        """Report an error of the shell's own, and return False."""
+        """Report an error of the shell itself, and return False."""
         self.warn(f"{message}\n".encode(errors="surrogateescape"))
         return False

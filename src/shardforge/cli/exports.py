@@ -1,4 +1,4 @@
-"""`shardforge export`: writes a table or a query into a new file."""
+"""Implements `shardforge export`, which writes a table or a query result to a new file."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardforge.storage.files import whole_file
 
 
 class Format(StrEnum):
-    """The formats of a file."""
+    """The supported file formats."""
 
     CSV = "csv"
     JSONL = "jsonl"
@@ -26,7 +26,7 @@ class Format(StrEnum):
 
 
 class Accept(StrEnum):
-    """What a reader may get wrong in a CSV file."""
+    """CSV contents that another program may misread, and that the user can accept."""
 
     FORMULAS = "formulas"
     EMPTY_ROWS = "empty-rows"
@@ -38,16 +38,26 @@ _SUFFIXES: Final = {f".{form}": form for form in Format} | {".ndjson": Format.JS
 @with_remote
 def export(
     remote: Remote,
-    file: Annotated[Path, typer.Argument(help="CSV, JSON Lines or Parquet.", callback=local_path)],
-    table: Annotated[str, typer.Option(help="By default, the file's name.")] = "",
-    query: Annotated[str, typer.Option(help="Instead of a table.")] = "",
-    source: Annotated[str, typer.Option("--from", help="A PostgreSQL connection string.")] = "",
-    form: Annotated[Format | None, typer.Option("--format", help="By default, the suffix.")] = None,
-    escape_formulas: Annotated[bool, typer.Option("--escape-formulas", help="In CSV, put ' before formulas.")] = False,
-    accept: Annotated[list[Accept] | None, typer.Option(help="A risk to accept.")] = None,
+    file: Annotated[Path, typer.Argument(help="The CSV, JSON Lines or Parquet file to create.", callback=local_path)],
+    table: Annotated[str, typer.Option(help="The table to export. By default, the table named like the file.")] = "",
+    query: Annotated[str, typer.Option(help="Export the result of this query instead of a table.")] = "",
+    source: Annotated[
+        str, typer.Option("--from", help="The database to read, as a PostgreSQL connection string.")
+    ] = "",
+    form: Annotated[
+        Format | None,
+        typer.Option("--format", help="The file format. By default, it is inferred from the file extension."),
+    ] = None,
+    escape_formulas: Annotated[
+        bool, typer.Option("--escape-formulas", help="In CSV, prefix spreadsheet formulas with an apostrophe.")
+    ] = False,
+    accept: Annotated[
+        list[Accept] | None,
+        typer.Option(help="Export despite this kind of CSV content, which other programs may misread."),
+    ] = None,
 ) -> None:
-    """Write a table or query into a new file."""
-    import psycopg  # other commands need neither the driver nor the formats
+    """Export a table or a query result to a new file."""
+    import psycopg  # imported lazily to keep other commands fast
 
     from shardforge.config import libpq
     from shardforge.importer.columns import column_name
@@ -55,9 +65,9 @@ def export(
 
     form = form or _SUFFIXES.get(file.suffix.lower())
     if form is None:
-        raise ConfigError(f"the format of {file.name} is not known", hint="Give --format csv, jsonl or parquet.")
+        raise ConfigError(f"the format of {file.name} is not known", hint="Specify --format csv, jsonl or parquet.")
     if table and query:
-        raise ConfigError("give --table or --query, not both")
+        raise ConfigError("specify --table or --query, not both")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the partial file is removed
     losses = Losses(accept or ())
     try:

@@ -1,4 +1,4 @@
-"""`shardforge import`: loads files into tables, with a progress bar."""
+"""Implements `shardforge import`, which loads files into tables and shows a progress bar."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Dates(StrEnum):
 
 
 class Accept(StrEnum):
-    """The losses that have no option of their own."""
+    """The kinds of data loss that have no dedicated option."""
 
     ROUNDING = "rounding"
     TRUNCATION = "truncation"
@@ -47,33 +47,52 @@ def _advance(bar: Progress, task: TaskID, done: int) -> None:
 def import_files(
     remote: Remote,
     files: Annotated[list[Path], typer.Argument(help="CSV, xlsx, JSON Lines, Parquet or Arrow files.")],
-    table: Annotated[str, typer.Option(help="The table; without it, each file makes one with its own name.")] = "",
-    to: Annotated[str, typer.Option("--to", help="A PostgreSQL connection string.")] = "",
-    append: Annotated[bool, typer.Option("--append", help="Load into a table that is there.")] = False,
-    key: Annotated[str, typer.Option(help="The column that is the primary key.")] = "",
-    encoding: Annotated[str, typer.Option(help="Of text files, if it is not UTF-8.")] = "",
-    separator: Annotated[str, typer.Option(help="Between cells; \\t is a tab.")] = "",
-    sheet: Annotated[str, typer.Option(help="The worksheet of an xlsx file that has several.")] = "",
+    table: Annotated[
+        str, typer.Option(help="The target table. By default, each file creates a table named after it.")
+    ] = "",
+    to: Annotated[str, typer.Option("--to", help="The target database, as a PostgreSQL connection string.")] = "",
+    append: Annotated[bool, typer.Option("--append", help="Append to an existing table.")] = False,
+    key: Annotated[str, typer.Option(help="The column to use as the primary key.")] = "",
+    encoding: Annotated[str, typer.Option(help="The encoding of text files, if it is not UTF-8.")] = "",
+    separator: Annotated[str, typer.Option(help="The field separator. Use \\t for a tab.")] = "",
+    sheet: Annotated[str, typer.Option(help="The worksheet to import, if an xlsx file has several.")] = "",
     header: Annotated[
-        bool | None, typer.Option("--header/--no-header", help="Whether the first row has names.")
+        bool | None, typer.Option("--header/--no-header", help="Whether the first row contains the column names.")
     ] = None,
-    skip: Annotated[int | None, typer.Option(min=0, help="Lines above the table.")] = None,
-    skip_last: Annotated[int | None, typer.Option(min=0, help="Rows below the table, such as totals.")] = None,
+    skip: Annotated[
+        int | None, typer.Option(min=0, help="The number of lines to skip at the start of the file.")
+    ] = None,
+    skip_last: Annotated[
+        int | None, typer.Option(min=0, help="The number of rows to skip at the end, such as totals.")
+    ] = None,
     keep_empty: Annotated[
-        bool | None, typer.Option("--keep-empty/--skip-empty", help="Whether empty rows are rows of NULLs.")
+        bool | None, typer.Option("--keep-empty/--skip-empty", help="Import empty rows as rows of NULLs, or skip them.")
     ] = None,
     keep_blanks: Annotated[
-        bool | None, typer.Option("--keep-blanks/--skip-blanks", help="Whether blanks after separators are text.")
+        bool | None,
+        typer.Option("--keep-blanks/--skip-blanks", help="Keep or strip the spaces that follow a separator."),
     ] = None,
-    decimal: Annotated[Decimal | None, typer.Option(help="What 1.234 or 1,234 means.")] = None,
-    dates: Annotated[Dates | None, typer.Option(help="What 03/04/2024 means.")] = None,
-    years_from: Annotated[int | None, typer.Option(min=1, max=9900, help="With 1950, the year 65 is 1965.")] = None,
-    null: Annotated[list[str] | None, typer.Option(help="A text that means NULL; may be repeated.")] = None,
-    text: Annotated[list[str] | None, typer.Option(help="A column that stays as written; may be repeated.")] = None,
-    accept: Annotated[list[Accept] | None, typer.Option(help="A loss to accept.")] = None,
+    decimal: Annotated[
+        Decimal | None, typer.Option(help="The decimal separator, for ambiguous numbers such as 1.234 or 1,234.")
+    ] = None,
+    dates: Annotated[
+        Dates | None, typer.Option(help="The order of day and month, for ambiguous dates such as 03/04/2024.")
+    ] = None,
+    years_from: Annotated[
+        int | None,
+        typer.Option(min=1, max=9900, help="The earliest year that a two-digit year can mean. With 1950, 65 is 1965."),
+    ] = None,
+    null: Annotated[list[str] | None, typer.Option(help="A string to import as NULL. May be repeated.")] = None,
+    text: Annotated[
+        list[str] | None, typer.Option(help="A column to import as text, unchanged. May be repeated.")
+    ] = None,
+    accept: Annotated[list[Accept] | None, typer.Option(help="Import despite this kind of data loss.")] = None,
 ) -> None:
-    """Load files into tables, which are made to fit. A file is loaded whole or not at all."""
-    import psycopg  # other commands need neither the driver nor the bar
+    """Import files into tables, inferring the columns and their types.
+
+    Each file is loaded completely or not at all.
+    """
+    import psycopg  # imported lazily to keep other commands fast
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     from shardforge.config import libpq
@@ -106,7 +125,7 @@ def import_files(
                 losses = Losses(accept or ())
                 for loss in (*source.losses, *roundings(connection, source, targets)):
                     losses.add(*loss)
-                losses.check(f"Nothing of {file.name} was loaded.")
+                losses.check(f"Nothing was loaded from {file.name}.")
                 with Progress(
                     TextColumn("{task.description}", markup=False),
                     BarColumn(),

@@ -1,4 +1,4 @@
-"""`shardforge cluster verify --constraints`: begins the check at a node, and prints its findings."""
+"""Starts the check of `shardforge cluster verify --constraints` on a node, and prints its findings."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
                 bar.update(task, total=answer["tables"], completed=answer["checked"])
                 findings += answer["findings"]
                 tables, done = answer["tables"], answer["done"]
-    finally:  # what an interrupted check has found is still true
+    finally:  # the findings of an interrupted check are still valid
         for finding in () if quiet else findings:
             typer.echo(finding_text(finding))
     if not quiet:
@@ -41,7 +41,7 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
 
 
 def finding_text(finding: dict[str, Any]) -> str:
-    """A finding as the commands print it."""
+    """Format a finding for printing."""
     return "\n".join(map(_printable, _lines(finding)))
 
 
@@ -53,5 +53,5 @@ def _lines(finding: dict[str, Any]) -> list[str]:
 
 
 def _printable(text: str) -> str:
-    """Names and values come from users, and must not control the operator's terminal."""
+    """Escape unprintable characters. Names and values come from users, and must not control the terminal."""
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)

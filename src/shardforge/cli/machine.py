@@ -1,13 +1,15 @@
-"""`shardforge start --processes N`: the parent of several nodes on one machine.
+"""The supervisor of `shardforge start --processes N`, which runs several nodes on one machine.
 
-It opens the sockets that they listen at, forks them, links them to the first one, and starts again what ends. It runs
-no SQL and holds no data. Clients that connect while the first process starts again wait in its socket's queue.
+The supervisor opens the listening sockets, forks the node processes, links each to the first process, and restarts any
+that exit. It runs no SQL and stores no data. Clients that connect while the first process restarts wait in the socket's
+accept queue.
 
-A fork has all modules loaded, so a process is there again in a fraction of a second. For that the parent has no event
-loop, and no threads but those that write its messages and read its configuration. They reset themselves in a fork.
+A forked child already has all modules loaded, so a restart takes a fraction of a second. To make forking safe, the
+supervisor has no event loop. Its only threads write its messages and read its configuration, and they reset themselves
+in the child.
 
-Every folder of a further process is started, also beyond N: it may hold the only replica of a shard. Such a process
-gets no clients, gives its replicas away, and leaves.
+A process is started for every existing process directory, even beyond N, because the directory may hold the only
+replica of a shard. Such a *surplus* process gets no clients, moves its replicas away, and leaves the cluster.
 """
 
 from __future__ import annotations
@@ -44,13 +46,13 @@ from shardforge.storage.process_folders import further_folders
 from shardforge.storage.side_files import read_side_file_now
 
 PORTS_MAX = 100
-"""This many ports are tried for a further process."""
+"""The number of ports to try for each additional process."""
 PORT_MAX = 65535
 EXIT_FAILED = 1
 EXIT_SIGNALLED = 128
-"""A shell adds the number of a signal to this. The number alone could be taken for `EXIT_LEFT`."""
+"""Added to the signal number, as a shell does. The number alone could be mistaken for `EXIT_LEFT`."""
 STOP_SECONDS = DRAIN_SECONDS + 2
-"""A process that takes longer for one step of stopping is killed, which loses nothing: a start is a recovery."""
+"""Timeout for each shutdown step. A slower process is killed, which is safe because every start runs recovery."""
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 log = logging.getLogger("shardforge.machine")
@@ -59,18 +61,21 @@ log = logging.getLogger("shardforge.machine")
 def serve_together(
     config: Config, source: Callable[[], Config], sockets: Sequence[socket.socket], listening_since: float | None
 ) -> int:
-    """Run a machine's processes until a signal or its leave (`EXIT_LEFT`); the exit code. Raises DatabaseError."""
+    """Run a machine's processes until a signal arrives or the machine leaves the cluster (`EXIT_LEFT`).
+
+    Returns the exit code. Raises DatabaseError.
+    """
     log.addHandler(console())
     log.propagate = False
     log.setLevel(config.monitoring.log_level.upper())
     machine = Machine(config, Launch(source, listening_since), sockets)
     gc.collect()
-    gc.freeze()  # what no collection touches stays shared with the forks
+    gc.freeze()  # pages that the collector never touches stay shared with the children
     return machine.run()
 
 
 class Process:
-    """One of the machine's processes, from one start to the next."""
+    """One of the machine's processes. The object persists across restarts."""
 
     def __init__(self, number: int, config: Config, sockets: Sequence[socket.socket], siblings: Siblings) -> None:
         self.number = number
@@ -78,14 +83,14 @@ class Process:
         self.sockets = sockets
         self.siblings = siblings
         self.surplus = number > config.cluster.processes_used
-        """Whether it runs only to give its replicas away."""
+        """Whether it runs only to move its replicas away."""
         self.line: socket.socket | None = None
-        """While it runs."""
+        """The control socket to the process, while it runs."""
         self.node = NodeId(0)
-        """Its node, while it serves."""
+        """Its node id while it is serving, otherwise 0."""
         self.lingers_until = 0.0
         self.has_answered = False
-        """Whether it has said how long it lingers, or was not asked because it did not serve yet."""
+        """Whether it has replied to LINGER, or was not sent LINGER because it was not yet serving."""
         self.starts_at = inf
         """When to start it."""
         self._restarts = Restarts()
@@ -93,10 +98,10 @@ class Process:
         self._id = 0
 
     def start(self, launch: Launch, seeds: Sequence[str], machine: NodeId | None, others: Sequence[Process]) -> None:
-        """Fork it. `machine`: see `run_process`. Raises OSError."""
+        """Fork the process. See `run_process` for `machine`. Raises OSError."""
         self.starts_at, self._began = inf, time.monotonic()
         ours, theirs = socket.socketpair()
-        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)  # until the fork has its own handlers
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)  # until the child has its own handlers
         try:
             self._id = os.fork()
             if not self._id:
@@ -115,64 +120,64 @@ class Process:
             self.line = ours
             return
         code = EXIT_FAILED
-        try:  # nothing of the parent's goes on in here
+        try:  # the child must never return into the parent's code
             signal.set_wakeup_fd(-1)
-            os.setsid()  # an interrupt from the keyboard is for the parent
+            os.setsid()  # Ctrl-C should reach only the parent
             for sock in (ours, *(other.line for other in others), *(s for other in others for s in other.sockets)):
                 if sock is not None and sock not in self.sockets:
-                    sock.close()  # or it would not be noticed that the parent has ended
-            with contextlib.suppress(OSError):  # where there is no such file, its name stays
+                    sock.close()  # otherwise children would not detect the parent's exit
+            with contextlib.suppress(OSError):  # without this file, the process name is unchanged
                 Path("/proc/self/comm").write_text(f"shardforge {self.number}", encoding="ascii")
             code = run_process(self.config, launch, seeds, self.sockets, machine, self.siblings, theirs)
-        except BaseException:  # noqa: BLE001  # the parent's frames are below
+        except BaseException:  # noqa: BLE001  # must not unwind into the parent's frames
             traceback.print_exc()
         finally:
             drain_all()
             os._exit(code)
 
     def ended(self) -> int:
-        """It has ended, or could not begin: its exit code, or minus a signal's number."""
+        """Reap a process that exited or failed to start. Returns its exit code, or the negated signal number."""
         assert self.line is not None, "it ran"
         self.line.close()
         self.line, self.node = None, NodeId(0)
         return os.waitstatus_to_exitcode(os.waitpid(self._id, 0)[1])
 
     def put_off(self) -> float:
-        """Start it again after a while; how many seconds."""
+        """Schedule a restart after a backoff, and return the delay in seconds."""
         now = time.monotonic()
         pause = self._restarts.pause(now - self._began)
         self.starts_at = now + pause
         return pause
 
     def link(self, other: Process) -> None:
-        """Link it to another process. Both serve."""
+        """Connect this process to another with a socket pair. Both must be serving."""
         near, far = socket.socketpair()
         with near, far:
             self.tell(LINK, descriptors=[near.fileno()])
             other.tell(LINK, descriptors=[far.fileno()])
 
     def tell(self, kind: bytes, number: int = 0, descriptors: Sequence[int] = ()) -> None:
-        """Send it a message, if it serves."""
+        """Send the process a message, if it is serving."""
         if self.line is not None and self.node:
-            with contextlib.suppress(OSError):  # it has just ended, or hangs
+            with contextlib.suppress(OSError):  # it has just exited, or is hung
                 socket.send_fds(self.line, [MESSAGE.pack(kind, number)], descriptors)
 
     def send_signal(self, number: int) -> None:
-        """Send it a signal, if it runs."""
+        """Send the process a signal, if it is running."""
         if self.line is not None:
             os.kill(self._id, number)
 
     def kill(self) -> None:
-        """End it, because it has not taken a step of stopping in time."""
-        log.error("process %d does not stop, and is killed", self.number)
+        """Kill the process because a shutdown step has timed out."""
+        log.error("process %d did not stop in time: killing it", self.number)
         self.send_signal(signal.SIGKILL)
 
 
 class Machine:
-    """All of them."""
+    """Supervises all processes of a machine."""
 
     def __init__(self, config: Config, launch: Launch, sockets: Sequence[socket.socket]) -> None:
-        """The first process listens at `sockets`. Raises NetworkError, StorageError."""
+        """The first process listens on `sockets`. Raises NetworkError, StorageError."""
         count = config.cluster.processes_used
         config = divided(config, count)
         path = Path(config.cluster.data_directory)
@@ -192,16 +197,16 @@ class Machine:
             self._others.append(Process(number, settings_of(config, number, port, first_port), sockets, siblings))
         self._all = [self._first, *self._others]
         self._node = _node_in(path)
-        """The first process's; 0: it is not known yet."""
+        """The node id of the first process, or 0 if it is not yet known."""
         self._later = [other for other in self._others if not (self._node and other.number in folders)]
-        """The processes that wait until they can join by the first one. The others have shards that it may need."""
+        """Processes that start only once they can join through the first one. The rest hold shards that it may need."""
         self._has_served = False
         self._stopping = False
         self._exit_code = 0
 
     def run(self) -> int:
-        """Keep them running until a signal; the exit code."""
-        woken, waking = socket.socketpair()  # by signals
+        """Keep the processes running until a signal arrives, and return the exit code."""
+        woken, waking = socket.socketpair()  # signals wake the loop through this pair
         with woken, waking:
             woken.setblocking(False)
             waking.setblocking(False)
@@ -228,9 +233,9 @@ class Machine:
         self._reloads = True
 
     def _reload(self) -> None:
-        """Each process reads its configuration again, and one that is started again later begins with the new one."""
+        """Make each process reload its configuration, and use the new configuration for later restarts."""
         self._reloads = False
-        with contextlib.suppress(DatabaseError):  # the processes say what is wrong
+        with contextlib.suppress(DatabaseError):  # the processes report the error themselves
             read = read_side_file_now(CONFIGURATION, self._launch.read_config)
             for process in self._all:
                 process.config = reloaded(process.config, read)
@@ -238,9 +243,9 @@ class Machine:
             process.send_signal(signal.SIGHUP)
 
     def _stop_all(self) -> None:
-        """Let all clients go before any process stops, because a statement may need the shards of all of them.
+        """Drain the clients of all processes before stopping any, since a statement may need shards on all of them.
 
-        The first process stops last: it may be the controller, which the others tell that they go.
+        The first process stops last, because it may be the controller, which the others notify when they stop.
         """
         for process in self._all:
             process.lingers_until, process.has_answered = time.monotonic() + STOP_SECONDS, not process.node
@@ -268,7 +273,10 @@ class Machine:
             self._listen(deadline)
 
     def _listen(self, until: float, *more: socket.socket) -> bool:
-        """Hear what the processes say next; whether one of the `more` sockets can be read."""
+        """Wait for messages from the processes and handle them.
+
+        Returns whether one of the `more` sockets is readable.
+        """
         lines = {process.line: process for process in self._all if process.line is not None}
         pause = None if until == inf else max(until - time.monotonic(), 0)
         readable = select.select([*more, *lines], [], [], pause)[0]
@@ -285,10 +293,12 @@ class Machine:
                     process.start(self._launch, seeds, machine, [other for other in self._all if other is not process])
                 except OSError as error:
                     pause = process.put_off()
-                    log.error("process %d cannot be started for %.1f s: %s", process.number, pause, error.strerror)
+                    log.error(
+                        "process %d could not be started, retrying in %.1f s: %s", process.number, pause, error.strerror
+                    )
 
     def _hear(self, process: Process) -> None:
-        """A process says that it serves or that its clients have gone, or it has ended."""
+        """Handle one event from a process: it is ready, lingering or drained, or it has exited."""
         assert process.line is not None, "heard on it"
         try:
             said = process.line.recv(MESSAGE.size)
@@ -303,14 +313,14 @@ class Machine:
             return
         process.node = NodeId(number if kind == READY else 0)
         if self._stopping:
-            process.tell(DRAIN)  # it was still starting when the others were told
+            process.tell(DRAIN)  # it was still starting when the others were sent DRAIN
         else:
             self._introduce(process)
 
     def _introduce(self, process: Process) -> None:
-        """A process serves: the first one may hand clients to it, or to all others."""
+        """Link a newly ready process to the first one, which hands it clients. If it is the first, link it to all."""
         if process.surplus:
-            log.info("process %d gives its replicas away: the machine has fewer processes now", process.number)
+            log.info("process %d is moving its replicas away: the machine now has fewer processes", process.number)
         elif process is not self._first:
             log.info("process %d serves as node %d", process.number, process.node)
         elif not self._has_served:
@@ -329,12 +339,12 @@ class Machine:
         if self._stopping:
             return
         if process is self._first and (code in (EXIT_LEFT, EXIT_SUPERSEDED) or not self._has_served):
-            self._exit_code = code if code >= 0 else EXIT_SIGNALLED - code  # it has said why
+            self._exit_code = code if code >= 0 else EXIT_SIGNALLED - code  # the process has printed the reason
             self._stopping = True
         elif code == EXIT_LEFT:
             for sock in process.sockets:
                 sock.close()
-            again = "" if process.surplus else ". The next start of the machine has it again"
+            again = "" if process.surplus else ". It will be recreated at the machine's next start"
             log.info("process %d has left the cluster%s", process.number, again)
         elif code == EXIT_SUPERSEDED:
             for sock in process.sockets:
@@ -342,11 +352,11 @@ class Machine:
             log.error("process %d is superseded, and stays down until its folder is removed", process.number)
         else:
             why = signal.Signals(-code).name if code < 0 else f"exit code {code}"
-            log.error("process %d ended (%s). It starts again in %.1f s", process.number, why, process.put_off())
+            log.error("process %d ended (%s). Restarting it in %.1f s", process.number, why, process.put_off())
 
 
 def _node_in(path: Path) -> NodeId:
-    """The node of a data directory; 0: it is new, or has to repair its identity first. Raises StorageError."""
+    """Return a data directory's node id, or 0 if it is new or its identity needs repair. Raises StorageError."""
     try:
         known = DataDirectory.known(path)
     except DamageError:
@@ -355,7 +365,7 @@ def _node_in(path: Path) -> NodeId:
 
 
 def _next_listening(host: str, port: int, number: int) -> list[socket.socket]:
-    """Listen at the first port from this one on that is free. Raises NetworkError."""
+    """Listen on the first free port at or above `port`. Raises NetworkError."""
     last = min(port + PORTS_MAX, PORT_MAX)
     for one in range(port, last):
         try:

@@ -1,4 +1,4 @@
-"""The command line: start, sql, config, version. Errors are one clear line, with exit code 2."""
+"""Defines the command line, and implements `start`, `sql`, `config` and `version`."""
 
 from __future__ import annotations
 
@@ -46,35 +46,41 @@ app.add_typer(certificates.app, name="cert")
 app.add_typer(backup.app, name="backup")
 app.add_typer(standby.app, name="standby")
 
-ConfigOption = Annotated[Path | None, typer.Option("--config", help="A shardforge.toml.")]
+ConfigOption = Annotated[Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")]
 
 
 @app.command()
 def start(
     config: ConfigOption = None,
-    data_dir: Annotated[Path | None, typer.Option(help="Where this node keeps its data.")] = None,
+    data_dir: Annotated[Path | None, typer.Option(help="The directory in which this node stores its data.")] = None,
     bind: Annotated[str | None, typer.Option(help="HOST:PORT to listen on.")] = None,
     advertise: Annotated[str | None, typer.Option(help="HOST:PORT at which other nodes reach this one.")] = None,
     join: Annotated[
-        list[str] | None, typer.Option(help="Nodes of the cluster, as HOST:PORT,HOST:PORT. All may have the same list.")
+        list[str] | None,
+        typer.Option(help="Nodes of the cluster to join, as HOST:PORT,HOST:PORT. Every node can use the same list."),
     ] = None,
     await_join: Annotated[
         bool, typer.Option("--await-join", help="Wait until a program admits this node with JoinCluster.")
     ] = False,
-    certs: Annotated[Path | None, typer.Option(help="Require TLS, with a folder of `shardforge cert node`.")] = None,
-    password_file: Annotated[Path | None, typer.Option(help="The first password of role shardforge.")] = None,
+    certs: Annotated[
+        Path | None, typer.Option(help="Require TLS, using a directory created by `shardforge cert node`.")
+    ] = None,
+    password_file: Annotated[
+        Path | None, typer.Option(help="A file with the initial password of the role shardforge.")
+    ] = None,
     cluster_key_file: Annotated[
-        Path | None, typer.Option(help="The secret with which a new node joins: see `shardforge cluster key`.")
+        Path | None, typer.Option(help="A file with the secret needed to join. `shardforge cluster key` prints it.")
     ] = None,
     observer: Annotated[
         bool,
-        typer.Option("--observer", help="Join as a node that holds every shard and never votes."),
+        typer.Option("--observer", help="Join as an observer, which replicates every shard but never votes."),
     ] = False,
     metrics_port: Annotated[
-        str | None, typer.Option(help="The port of the console, metrics and probes; 0 is off, auto chooses one.")
+        str | None,
+        typer.Option(help="The port for the web console, metrics and probes. 0 turns them off, and auto picks a port."),
     ] = None,
     processes: Annotated[
-        str | None, typer.Option(help="How many processes share the clients and shards; auto: half of the cores.")
+        str | None, typer.Option(help="The number of processes to run on this machine, or auto for one per two cores.")
     ] = None,
 ) -> None:
     """Start a node and serve until Ctrl-C or SIGTERM."""
@@ -92,7 +98,8 @@ def start(
         ("cluster", "processes"): processes,
     }
     source = partial(load, config, os.environ, {name: value for name, value in flags.items() if value is not None})
-    from shardforge.adapters.standard_streams import queued_standard_streams  # other commands need none of it
+    # Imported lazily to keep other commands fast.
+    from shardforge.adapters.standard_streams import queued_standard_streams
 
     with queued_standard_streams():
         try:
@@ -104,20 +111,21 @@ def start(
 
 
 def _clear(path: Path) -> None:
-    from shardforge.storage.process_folders import clear_after_leave  # other commands need none of it
+    from shardforge.storage.process_folders import clear_after_leave  # imported lazily to keep other commands fast
 
     if kept := clear_after_leave(path):
-        typer.echo(f"The replicas and other files that the node does not use any more are kept in {kept}.")
-    typer.echo("At its next start, this node joins as a new one.")
+        typer.echo(f"The node's old replicas and other files are kept in {kept}.")
+    typer.echo("At its next start, this node will join as a new node.")
 
 
 def _serve(settings: Config, source: Callable[[], Config]) -> bool:
-    """Run the node; whether it has ended because the cluster says that it has left."""
-    from shardforge.adapters.clock import SystemClock  # other commands need none of the server
+    """Run the node. Returns True if it stopped because it has left the cluster."""
+    from shardforge.adapters.clock import SystemClock  # imported lazily to keep other commands fast
     from shardforge.server.listener import listening_at
 
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to read again
-    # Before the slow imports: members that miss a node at this address dial it meanwhile (`membership.arrival`).
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node can reload its configuration
+    # Listen before the slow imports, so that members looking for a node at this address can connect in the meantime
+    # (see `membership.arrival`).
     sockets = listening_at(*split_address(settings.cluster.bind_address))
     since = None if settings.cluster.bind_address.endswith(":0") else SystemClock().monotonic_ns() / 1e9
     from shardforge.storage.process_folders import further_folders
@@ -157,24 +165,24 @@ app.command("sim")(simulate)
 def sql(
     remote: Remote,
     dsn: Annotated[str | None, typer.Argument(help="A PostgreSQL connection string.")] = None,
-    command: Annotated[list[str] | None, typer.Option("--command", "-c", help="Run this and exit.")] = None,
-    file: Annotated[list[Path] | None, typer.Option("--file", "-f", help="Run this script.")] = None,
+    command: Annotated[list[str] | None, typer.Option("--command", "-c", help="Run this SQL and exit.")] = None,
+    file: Annotated[list[Path] | None, typer.Option("--file", "-f", help="Run this SQL script and exit.")] = None,
     single_transaction: Annotated[
-        bool, typer.Option("--single-transaction", "-1", help="Commit all statements or none.")
+        bool, typer.Option("--single-transaction", "-1", help="Run all statements in a single transaction.")
     ] = False,
 ) -> None:
     """Open a SQL shell, or run statements."""
     from shardforge.cli.shell import run_shell  # loads the driver
 
     if command and file:
-        raise ConfigError("give -c or -f, not both")
+        raise ConfigError("specify -c or -f, not both")
     raise typer.Exit(run_shell(remote.dsn(dsn), command or [], file or [], is_atomic=single_transaction))
 
 
 @config_app.command("check")
 def config_check(file: Annotated[Path, typer.Argument(help="The file to check.")]) -> None:
-    """Check a configuration file, and the files that it names."""
-    from shardforge.adapters.clock import SystemClock  # other commands need none of it
+    """Validate a configuration file and the files that it refers to."""
+    from shardforge.adapters.clock import SystemClock  # imported lazily to keep other commands fast
     from shardforge.node.keyring import configured_key
     from shardforge.server.tls import read_certificates
 
@@ -192,7 +200,7 @@ def config_check(file: Annotated[Path, typer.Argument(help="The file to check.")
 
 @config_app.command("show")
 def config_show(config: ConfigOption = None) -> None:
-    """Show every key with its value, as TOML."""
+    """Print every configuration key with its effective value, as TOML."""
     try:
         settings = load(config, os.environ, {})
     except ConfigError as error:
@@ -203,7 +211,7 @@ def config_show(config: ConfigOption = None) -> None:
 
 def _as_toml(settings: Config) -> str:
     """Format the configuration as a file that can be loaded again."""
-    import tomlkit  # other commands need none of it
+    import tomlkit  # imported lazily to keep other commands fast
 
     document = tomlkit.document()
     for section, name, value, doc in entries(settings):
@@ -217,7 +225,7 @@ def _as_toml(settings: Config) -> str:
 
 @app.command()
 def version() -> None:
-    """Print the version, and whether the build is the compiled one."""
+    """Print the version, and whether this is the compiled build."""
     form = ", compiled" if COMPILED else ""
     typer.echo(f"shardforge {__version__} (Python {sys.version.split()[0]}{form})")
 

@@ -1,4 +1,4 @@
-"""`shardforge migrate`: its options, and the last word after a failure."""
+"""Defines the options of `shardforge migrate`, and prints after a failure which database the application must use."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
 
 _NOTHING_DONE: Final = (
-    "Nothing was changed. The application must not switch, unless an earlier run has said that it may."
+    "Nothing was changed. Do not switch the application over, unless an earlier run reported that it is safe."
 )
 
 Names = list[str] | None
@@ -24,31 +24,57 @@ Names = list[str] | None
 def migrate(
     remote: Remote,
     source: Annotated[str, typer.Argument(help="The PostgreSQL database, as a connection string or URI.")],
-    check: Annotated[bool, typer.Option("--check", help="Change nothing, and list what would not work.")] = False,
-    finish: Annotated[bool, typer.Option("--finish", help="Once writes have stopped: compare, and end.")] = False,
-    reverse: Annotated[bool, typer.Option("--reverse", help="Keep the old database up to date afterwards.")] = False,
-    back: Annotated[bool, typer.Option("--back", help="Once writes have stopped: return to the source.")] = False,
-    exclude_schema: Annotated[Names, typer.Option(metavar="NAME", help="Leave this schema behind.")] = None,
-    exclude_table: Annotated[Names, typer.Option(metavar="NAME", help="Leave this table behind.")] = None,
-    copy_again: Annotated[Names, typer.Option(metavar="NAME", help="Replace this table's rows by a new copy.")] = None,
+    check: Annotated[
+        bool, typer.Option("--check", help="List the problems that a migration would have, without changing anything.")
+    ] = False,
+    finish: Annotated[
+        bool, typer.Option("--finish", help="Compare both databases and finish the migration. Stop all writes first.")
+    ] = False,
+    reverse: Annotated[
+        bool, typer.Option("--reverse", help="After the migration, replicate changes back to the source database.")
+    ] = False,
+    back: Annotated[
+        bool, typer.Option("--back", help="Roll back to the source database. Stop all writes first.")
+    ] = False,
+    exclude_schema: Annotated[Names, typer.Option(metavar="NAME", help="Do not migrate this schema.")] = None,
+    exclude_table: Annotated[Names, typer.Option(metavar="NAME", help="Do not migrate this table.")] = None,
+    copy_again: Annotated[
+        Names, typer.Option(metavar="NAME", help="Copy this table again, replacing its rows.")
+    ] = None,
     database: Annotated[
-        str | None, typer.Option(help="The database here. By default it is named as the source.")
+        str | None, typer.Option(help="The target database. By default, it has the name of the source database.")
     ] = None,
-    dsn: Annotated[str | None, typer.Option(help="The cluster and its database, as a connection string.")] = None,
-    data_only: Annotated[bool, typer.Option("--data-only", help="The roles and empty tables are here.")] = False,
-    skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Leave behind what cannot be made.")] = False,
+    dsn: Annotated[str | None, typer.Option(help="The target cluster and database, as a connection string.")] = None,
+    data_only: Annotated[
+        bool, typer.Option("--data-only", help="Copy only the data. The roles and empty tables must already exist.")
+    ] = False,
+    skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Skip objects that cannot be created.")] = False,
     accept: Accept = None,
-    pg_dump: Annotated[Path | None, typer.Option(exists=True, help="A pg_dump as new as the source.")] = None,
-    extension_directory: Annotated[
-        Path | None, typer.Option(exists=True, file_okay=False, help="For --check: the files of extensions.")
+    pg_dump: Annotated[
+        Path | None,
+        typer.Option(exists=True, help="The pg_dump program to use. It must be at least as new as the source server."),
     ] = None,
-    reverse_dsn: Annotated[str | None, typer.Option(help="How the source connects here, if not as you do.")] = None,
+    extension_directory: Annotated[
+        Path | None,
+        typer.Option(
+            exists=True, file_okay=False, help="With --check, the directory that contains the extension files."
+        ),
+    ] = None,
+    reverse_dsn: Annotated[
+        str | None,
+        typer.Option(
+            help="The connection string that the source uses to reach this cluster, if it differs from yours."
+        ),
+    ] = None,
     rehearse: rehearsal.Logs = None,
     as_json: rehearsal.AsJson = False,
     samples: rehearsal.Samples = rehearsal.SAMPLES,
     query_timeout: rehearsal.Timeout = rehearsal.TIMEOUT_SECONDS,
 ) -> None:
-    """Move a live PostgreSQL database here. An interrupted run goes on where it was."""
+    """Migrate a live PostgreSQL database into this cluster.
+
+    To resume an interrupted migration, run the command again.
+    """
     import psycopg
 
     from shardforge.cli.migrate_steps import Steps
@@ -56,15 +82,15 @@ def migrate(
     from shardforge.migration.servers import SOURCE, Server, error_of
 
     if sum((check, finish, back, bool(rehearse))) > 1 or (reverse and (back or rehearse)):
-        raise typer.BadParameter("give one step at a time; --reverse goes with --check or --finish, or alone")
+        raise typer.BadParameter("specify one step at a time; use --reverse alone, or with --check or --finish")
     if extension_directory and not check:
-        raise typer.BadParameter("--extension-directory goes only with --check; a move uses the files of the node")
+        raise typer.BadParameter("--extension-directory requires --check; a migration uses the node's own files")
     if as_json and not rehearse:
-        raise typer.BadParameter("--json goes only with --rehearse")
+        raise typer.BadParameter("--json requires --rehearse")
     if copy_again and (check or rehearse or (reverse and not finish)):
-        raise typer.BadParameter("--copy-again goes with the move itself, --finish or --back")
+        raise typer.BadParameter("--copy-again applies only to the migration itself, --finish or --back")
     if rehearse and (exclude_schema or exclude_table):
-        raise typer.BadParameter("a rehearsal leaves no schemas or tables out")
+        raise typer.BadParameter("a rehearsal cannot exclude schemas or tables")
     verdicts = [_NOTHING_DONE] if finish or back else []
     try:
         with closing(Server(SOURCE, source)) as old:

@@ -1,4 +1,4 @@
-"""The steps of `shardforge migrate`: the connections that each needs, and what the user is told around it."""
+"""Runs the steps of `shardforge migrate`: opens the connections that each needs, and prints its messages."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from shardforge.migration.trial import Trial
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """The options that several steps share."""
+    """The steps of a migration, with the options that they share."""
 
     source: Server
     cluster_dsn: str
     name: str
-    """The database here; empty for that of the connection string."""
+    """The target database, or empty to use the one in the connection string."""
     left_out: Selection
     again: Collection[str]
     reverse_dsn: str | None
@@ -36,7 +36,7 @@ class Steps:
     accept: Collection[str]
 
     def target(self) -> Server:
-        """Connect to the database here."""
+        """Connect to the target database."""
         return Server("the cluster", make_conninfo(self.cluster_dsn, dbname=self.name or None))
 
     @contextmanager
@@ -49,8 +49,8 @@ class Steps:
     def check(
         self, pg_dump: Path | None, extensions: Path | None, *, has_cluster: bool, reverse: bool, data_only: bool
     ) -> None:
-        """The exit code is 1 if something blocks a move, or would be lost."""
-        from shardforge.embedded import EmbeddedClient  # it loads the whole server
+        """Check whether the migration would work. Exits with code 1 if something blocks it or would be lost."""
+        from shardforge.embedded import EmbeddedClient  # imported lazily, since it loads the whole server
 
         trial, cluster, dsn = Trial(self.source, self.left_out), None, self.reverse_dsn
         with ExitStack() as open_ones:
@@ -68,7 +68,7 @@ class Steps:
         for line in findings.lines(trial.found):
             typer.echo(line)
         if trial.wanted:
-            typer.echo(f"{trial.made} of {trial.wanted} roles and objects can be made here.")
+            typer.echo(f"{trial.made} of {trial.wanted} roles and objects can be created in ShardForge.")
         losses = Losses(self.accept)
         findings.report(trial.found, losses)
         try:
@@ -78,22 +78,26 @@ class Steps:
             raise typer.Exit(1) from None
         if any(one.blocks for one in trial.found):
             raise typer.Exit(1)
-        typer.echo("The database can move.")
+        typer.echo("The database can be migrated.")
 
     def move(self, pg_dump: Path | None, *, data_only: bool) -> None:
-        """Make the database if it is not here, and move into it."""
+        """Create the target database if it does not exist, and migrate into it."""
         with closing(Server("the cluster", self.cluster_dsn)) as cluster:
             if self.name and not database.exists(cluster, self.name):
                 found = database.create(self.source, cluster, self.name, anyhow=self.skip_errors)
-                findings.refuse(() if self.skip_errors else found, "Create the database here, with another locale.")
+                findings.refuse(
+                    () if self.skip_errors else found, "Create the target database yourself, with another locale."
+                )
                 for line in findings.lines(found, "Left out"):
                     typer.echo(line)
         with self._sides() as sides:
             Move(sides).run(pg_dump, self.again, data_only=data_only)
-        typer.echo("The changes follow. When you are ready, stop the application's writes and add --finish.")
+        typer.echo(
+            "Changes are now being replicated. When ready, stop the application's writes and rerun with --finish."
+        )
 
     def switch(self, verdict: Say, *, finish: bool, reverse: bool) -> None:
-        """End the move, open the way back, or both."""
+        """Finish the migration, start reverse replication, or both."""
         with self._sides() as sides:
             dsn = self.reverse_dsn or sides.target.dsn_with_password
             if finish:
@@ -103,11 +107,11 @@ class Steps:
                 way_back.WayBack(sides).open_later(dsn)
 
     def go_back(self, verdict: Say) -> None:
-        """Give the application back to the old database. A second run overwrites nothing there."""
+        """Roll the application back to the source database. A second run overwrites nothing there."""
         with self._sides() as sides:
             back = way_back.WayBack(sides)
             if sides.recall(way_back.RETURNED):
-                typer.echo("The application has gone back before, so nothing is compared.")
+                typer.echo("The application was already rolled back, so the databases are not compared.")
             else:
                 check_finished(sides)
                 verdict(way_back.STAY)

@@ -1,4 +1,4 @@
-"""How commands end when something is wrong: one clear line, a hint, and exit code 2."""
+"""Reports a command's error as one line with a hint, and exits with code 2."""
 
 from __future__ import annotations
 
@@ -12,13 +12,21 @@ from shardforge.errors import DatabaseError
 
 EXIT_UNUSABLE = 2
 EXIT_SUPERSEDED = 78
-"""Another process is this node, and a supervisor should not start this one again. It is EX_CONFIG of sysexits.h."""
+"""Another process has taken over this node's id, so a supervisor should not restart this one.
 
-Accept = Annotated[list[str] | None, typer.Option(metavar="KIND", help="Accept this loss.")]
+EX_CONFIG in sysexits.h.
+"""
+
+Accept = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="KIND", help="Proceed despite this kind of loss. The error that reports a loss names its kind."
+    ),
+]
 
 
 def explain(error: DatabaseError) -> None:
-    """Say what is wrong."""
+    """Print an error with its detail and hint."""
     typer.echo(without_controls(f"shardforge: {error}"), err=True)
     for note in (error.detail, error.hint):
         if note:
@@ -31,6 +39,6 @@ def echo_note(note: str, *, err: bool = False) -> None:
 
 
 def fail(error: DatabaseError) -> NoReturn:
-    """Say what is wrong, and exit."""
+    """Print an error and exit."""
     explain(error)
     raise typer.Exit(EXIT_UNUSABLE)

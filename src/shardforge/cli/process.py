@@ -1,7 +1,7 @@
-"""One of the processes of `shardforge start --processes N`, which its parent (`machine.py`) has forked.
+"""Runs one child process of `shardforge start --processes N`, forked by the supervisor in `machine.py`.
 
-It is a node like any other. It talks to its parent over a *line*: a pair of Unix sockets. When the line breaks, the
-parent has ended, and this process ends at once, as by a crash.
+The child is an ordinary node. It communicates with its parent over a *line*, which is a Unix socket pair. If the line
+closes, the parent has exited, and the child exits immediately as if it had crashed.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ from shardforge.server.siblings import Siblings
 from shardforge.storage.process_folders import is_foreign, number_of, retire
 
 MESSAGE = Struct("!cQ")
-"""A message on a line: one of the following kinds, and a number."""
+"""A message on the line: one of the kinds below, and a number."""
 READY = b"r"
-"""To the parent: this process runs, as the node with that id."""
+"""To the parent: this process is serving. The number is its node id."""
 LINK = b"l"
-"""From the parent, with a socket that leads to another process."""
+"""From the parent: carries a socket connected to another process."""
 EXITED = b"x"
-"""From the parent: the process with that number in the roster has ended."""
+"""From the parent: the process with this incarnation number has exited."""
 LINGER = b"u"
-"""From the parent: be unready for a while (`Node.linger`). To the parent: for at most these seconds; 0: no longer."""
+"""From the parent: report unready for a while (`Node.linger`). To the parent: the maximum seconds, or 0 when done."""
 DRAIN = b"d"
-"""From the parent: let the clients go, and go on serving shards. To the parent: they have gone."""
+"""From the parent: disconnect the clients but keep serving shards. To the parent: the clients are gone."""
 
 EXIT_LEFT = 10
 """The node has left its cluster."""
 EXIT_ORPHANED = 11
 RETRY_SECONDS = 0.5
 GATHER_SECONDS = 2.0
-"""How long a first process that runs lets clients wait for the others. Pools that came now would all stay with it."""
+"""How long the first process holds new clients while the others start. Otherwise a whole pool would connect to it."""
 
 log = logging.getLogger("shardforge.machine")
 
@@ -61,9 +61,9 @@ def run_process(
     siblings: Siblings,
     line: socket.socket,
 ) -> int:
-    """Run a node until it is told to stop; the exit code.
+    """Run a node until it is asked to stop, and return the exit code.
 
-    Unless this is the first process, `machine` is that one's node, and `seeds` are its addresses.
+    For any process but the first, `machine` is the node id of the first process and `seeds` are its addresses.
     """
     folder = Path(config.cluster.data_directory)
     listeners: list[Callable[..., object]] = []
@@ -74,7 +74,7 @@ def run_process(
         loop = asyncio.get_running_loop()
         listeners.append(lambda *message: loop.call_soon_threadsafe(child.hear, *message))
         if machine is not None:
-            node.peering.network.set_address(machine, seeds[0])  # both may have other ports than last time
+            node.peering.network.set_address(machine, seeds[0])  # the ports may have changed since the last run
             if number_of(folder) > config.cluster.processes_used:
                 child.leave()
         line.sendall(MESSAGE.pack(READY, node.id))
@@ -102,7 +102,7 @@ def _retire(folder: Path) -> None:
 
 
 class Child:
-    """Does on a node's event loop what the parent asks for."""
+    """Handles the parent's messages on the node's event loop."""
 
     def __init__(self, node: Node, line: socket.socket) -> None:
         assert node.server.listener is not None, "started"
@@ -118,7 +118,7 @@ class Child:
             asyncio.get_running_loop().call_later(GATHER_SECONDS, self._listener.release_clients)
 
     def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
-        """Act on a message of the parent."""
+        """Handle one message from the parent."""
         if kind == EXITED:
             _ = self._tasks.spawn(self._report_exit(number))
         elif kind == LINGER:
@@ -129,7 +129,7 @@ class Child:
             self._join(socket.socket(fileno=descriptor))
 
     def leave(self) -> None:
-        """Have the cluster move this node's replicas away and dismiss it."""
+        """Ask the cluster to move this node's replicas away and remove it."""
         _ = self._tasks.spawn(self._leave())
 
     def _clients(self) -> int:
@@ -138,7 +138,7 @@ class Child:
         return self._server.client_count() + (FULL_LEADER if self._node.host.turns.gathers_most else 0)
 
     def _is_spared(self) -> bool:
-        """Whether the machine is large. All its processes wait for the snapshots that this one gives or fetches."""
+        """Whether the machine is large enough to reserve this process, on which all others wait for snapshots."""
         return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
 
     def _join(self, link: socket.socket) -> None:
@@ -151,15 +151,18 @@ class Child:
             self._links.add(link)
 
     def _release_clients(self) -> None:
-        """Hold no clients once all processes have reported. After a restart of this one alone, the others have many."""
+        """Release the held clients once all processes have reported their client counts.
+
+        The counts matter if only this process restarted, because the others then have many clients.
+        """
         if len(self._links) + 1 >= self._node.config.cluster.processes_used:
             self._listener.release_clients()
 
     async def _report_exit(self, incarnation: int) -> None:
         try:
             await self._node.services.oracle.report_exit(incarnation)
-        except DatabaseError as error:  # the controller finds it out a little later
-            log.debug("the end of a process could not be reported: %s", error)
+        except DatabaseError as error:  # the controller will detect the exit a little later
+            log.debug("could not report the exit of a process: %s", error)
 
     async def _linger(self) -> None:
         cluster = self._node.live.now.cluster
@@ -184,14 +187,14 @@ class Child:
 
 
 def _watch(line: socket.socket, listeners: Sequence[Callable[..., object]]) -> None:
-    """Pass on what the parent says, which it does only after READY. End when the parent has ended."""
+    """Forward the parent's messages, which arrive only after READY. Exit the process when the parent exits."""
     while True:
         try:
             said, descriptors, _, _ = socket.recv_fds(line, MESSAGE.size, 1)
         except OSError:
             said, descriptors = b"", []
         if not said:
-            os._exit(EXIT_ORPHANED)  # at once, so that the machine can be started again
+            os._exit(EXIT_ORPHANED)  # immediately, so that the machine can be restarted
         try:
             listeners[0](*MESSAGE.unpack(said), descriptors)
         except RuntimeError:  # the node has stopped, and its loop is closed

@@ -1,4 +1,4 @@
-"""A cluster of real processes on this machine. The demo, the tests and the benchmarks all start theirs here."""
+"""Runs a cluster of real node processes on this machine, for the demo, the tests and the benchmarks."""
 
 from __future__ import annotations
 
@@ -29,31 +29,31 @@ Status = dict[str, Any]
 
 
 class NodeProcess:
-    """One `shardforge start`, over a data directory that outlives it."""
+    """A `shardforge start` process, which can be stopped and restarted on the same data directory."""
 
     def __init__(self, data: Path, log: Path, port: int = 0) -> None:
-        """`log` gets its standard error. Without a port, the first start chooses one."""
+        """The node's stderr is appended to `log`. If `port` is 0, the first start picks one."""
         self.data, self.log, self.port = data, log, port
         self.host = self.bind_host = "127.0.0.1"
         self.settings: dict[str, str] = {}
-        """Further variables of its environment."""
+        """Additional environment variables."""
         self.arguments: tuple[str, ...] = ()
         self.prefix: tuple[str, ...] = ()
-        """What is put before its commands."""
+        """A wrapper command that is prepended to the node's command lines."""
         self.python, self.module = sys.executable, "shardforge"
         self.is_detached = False
-        """Whether the terminal's Ctrl-C passes it by."""
+        """Whether it runs in its own session, so that the terminal's Ctrl-C does not reach it."""
         self.process: subprocess.Popen[bytes] | None = None
         self.greeting = ""
 
     @property
     def address(self) -> str:
-        """Where clients reach it."""
+        """The address for clients."""
         return f"{self.host}:{self.port}"
 
     @property
     def advertised(self) -> str:
-        """Where other nodes reach it."""
+        """The address for other nodes."""
         return self.settings.get("SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS", self.address)
 
     @property
@@ -61,15 +61,15 @@ class NodeProcess:
         return f"host={self.host} port={self.port} user=shardforge dbname=shardforge"
 
     def command_line(self, *words: object) -> list[str]:
-        """A command against this node, on its own machine."""
+        """Return the command line for a CLI command that connects to this node over loopback."""
         return [*self.prefix, sys.executable, "-m", "shardforge", *map(str, words), "--host", f"127.0.0.1:{self.port}"]
 
     def ask(self, method: str, argument: object, seconds: float = ASK_SECONDS) -> bytes:
-        """Make a request as a command does. Raises DatabaseError."""
+        """Send a request to the node as the CLI does. Raises DatabaseError."""
         return Remote(self.address).ask(method, msgspec.msgpack.encode(argument), seconds)
 
     def start(self) -> float:
-        """Start it, and return the seconds until it is ready. Raises NetworkError."""
+        """Start the node, and return the seconds that it took to become ready. Raises NetworkError."""
         create_folder(self.log.parent, exist_ok=True)
         words = ["start", "--data-dir", str(self.data), "--bind", f"{self.bind_host}:{self.port}", *self.arguments]
         begun, said = time.monotonic(), b""
@@ -98,7 +98,7 @@ class NodeProcess:
         self.process.send_signal(number)
 
     def ended(self, seconds: float | None = END_SECONDS_MAX) -> int:
-        """Wait until it has ended, and return its exit code. Raises TimeoutExpired."""
+        """Wait for the process to exit, and return its exit code. Raises TimeoutExpired."""
         assert self.process is not None, "started"
         code = self.process.wait(seconds)
         if self.process.stdout is not None:
@@ -107,7 +107,7 @@ class NodeProcess:
         return code
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Ask it to stop, and return its exit code."""
+        """Signal the process to stop, and return its exit code."""
         self.send(number)
         return self.ended()
 
@@ -118,14 +118,14 @@ class NodeProcess:
 
 
 class ProcessCluster[Node: NodeProcess]:
-    """Nodes by their numbers, which count from 1. The end of a `with` block kills those that still run."""
+    """A set of node processes, numbered from 1. Leaving a `with` block kills those that are still running."""
 
     def __init__(self, make: Callable[[int], Node]) -> None:
-        """`make` returns the node of a number, which is not started yet."""
+        """`make` creates the node with a given number, without starting it."""
         self.nodes: dict[int, Node] = {}
         self.patience_seconds = 60.0
         self.started: list[Node] = []
-        """Those that are no longer members too."""
+        """Every node that was started, including former members."""
         self._make = make
         self._numbers = itertools.count(1)
 
@@ -136,7 +136,7 @@ class ProcessCluster[Node: NodeProcess]:
         self.kill()
 
     def add(self, *arguments: str) -> Node:
-        """Start one more node, which joins the others."""
+        """Start another node and join it to the cluster."""
         number = next(self._numbers)
         node = self._make(number)
         self.started.append(node)
@@ -157,8 +157,8 @@ class ProcessCluster[Node: NodeProcess]:
         return [node for node in self.nodes.values() if node.process is not None]
 
     def status(self) -> Status:
-        """The status from the first node that answers. Raises DatabaseError."""
-        failure: DatabaseError = NetworkError("no node runs", "08006")
+        """Return the status from the first node that responds. Raises DatabaseError."""
+        failure: DatabaseError = NetworkError("no node is running", "08006")
         for node in self.running:
             try:
                 return ask_status(node.address)
@@ -167,18 +167,18 @@ class ProcessCluster[Node: NodeProcess]:
         raise failure
 
     def until(self, wanted: Callable[[Status], object]) -> Status:
-        """Return the first status that is as wanted. Raises DatabaseError."""
+        """Poll the status until `wanted` accepts it, and return that status. Raises DatabaseError."""
         deadline = time.monotonic() + self.patience_seconds
         while not wanted(status := self.status()):
             if time.monotonic() > deadline:
-                late = ConsensusError("the cluster does not settle")
+                late = ConsensusError("the cluster did not reach the expected state in time")
                 late.add_note(str(status))
                 raise late
             time.sleep(POLL_SECONDS)
         return status
 
     def settle(self) -> Status:
-        """Return the status once every shard has a leader, and all the replicas that there are nodes for."""
+        """Wait until every shard has a leader and as many replicas as the nodes allow, and return the status."""
 
         def is_settled(status: Status) -> object:
             nodes = len(status["nodes"])
@@ -189,7 +189,7 @@ class ProcessCluster[Node: NodeProcess]:
         return self.until(is_settled)
 
     def stop(self) -> None:
-        """Ask each node to stop, the first one last."""
+        """Stop the nodes in reverse order, so that the first one stops last."""
         for node in reversed(self.running):
             with suppress(subprocess.TimeoutExpired):
                 node.stop()

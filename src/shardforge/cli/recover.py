@@ -1,4 +1,4 @@
-"""`shardforge recover`: what is left of a cluster whose majority is lost, and a new one made of it."""
+"""Implements `shardforge recover`, which builds a new cluster from the survivors after a permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -26,24 +26,31 @@ FORMAT = "{:<8} {:<6} {:<10} {:>12}  {:<24} {}"
 
 
 def recover(
-    directory: Annotated[Path, typer.Argument(help="The data directory of the surviving node, which is stopped.")],
+    directory: Annotated[
+        Path, typer.Argument(help="The data directory of a surviving node. The node must be stopped.")
+    ],
     others: Annotated[
         list[Path] | None,
         typer.Option("--from", help="Another surviving node's data directory, or a copy of it."),
     ] = None,
-    config: Annotated[Path | None, typer.Option("--config", help="A shardforge.toml.")] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    config: Annotated[
+        Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     accept_data_loss: Annotated[
-        bool, typer.Option("--accept-data-loss", help="Go on without the rows of missing or damaged replicas.")
+        bool, typer.Option("--accept-data-loss", help="Continue without the rows of missing or corrupt replicas.")
     ] = False,
     keep_partial: Annotated[
-        bool, typer.Option("--keep-partial", help="Cut no shard, although transactions may be there in part.")
+        bool,
+        typer.Option(
+            "--keep-partial", help="Do not roll shards back to a common timestamp. This can leave partial transactions."
+        ),
     ] = False,
 ) -> None:
-    """Make a working cluster of what is left after the majority of the nodes was lost for good."""
+    """Rebuild a working cluster from surviving data after a majority of the nodes is permanently lost."""
     try:
         settings = load(config, os.environ, {})
-        from shardforge.node import recovery  # other commands need none of the engine
+        from shardforge.node import recovery  # imported lazily to keep other commands fast
 
         with recovery.survey(directory, others or [], settings) as surveyed:
             found = dataclasses.replace(surveyed, point=None) if keep_partial else surveyed
@@ -52,7 +59,7 @@ def recover(
             losses.check(f"Nothing was changed. {recovery.HINT}")
             for loss in losses.accepted:
                 typer.echo(f"Accepted: {loss.what}")
-            if not (yes or typer.confirm("Make a new cluster of this?")):
+            if not (yes or typer.confirm("Create a new cluster from this data?")):
                 typer.echo("Nothing was changed.")
                 raise typer.Exit(1)
             node, lost = found.directory.node.node_id, [*found.lost, *sorted(found.present)]
@@ -60,9 +67,9 @@ def recover(
     except DatabaseError as error:
         fail(error)
     gone = [one for one in lost if one != node]
-    typer.echo(f"Node {node} is a cluster of its own now. Start it:")
+    typer.echo(f"Node {node} is now a single-node cluster. Start it:")
     typer.echo(f"  shardforge start --data-dir {directory}")
-    typer.echo("Let new nodes with empty data directories join it, then forget each that is gone:")
+    typer.echo("Join new nodes with empty data directories to it, then remove each lost node:")
     for one in gone:
         typer.echo(f"  shardforge cluster decommission --node {one}")
 
@@ -70,9 +77,11 @@ def recover(
 def _losses(found: Survey, *, accept_data_loss: bool, keep_partial: bool) -> Losses:
     losses = Losses(kind for kind, accepted in ((REPLICAS, accept_data_loss), (PARTIAL, keep_partial)) if accepted)
     for what in found.losses:
-        losses.add(REPLICAS, f"{what}, so transactions may be there in part", "--accept-data-loss")
+        losses.add(REPLICAS, f"{what}, so some transactions may be incomplete", "--accept-data-loss")
     if found.may_be_partial:
-        what = "the shards are not cut at one timestamp, so transactions may be there in part, and sequences may repeat"
+        what = (
+            "the shards do not end at one timestamp, so some transactions may be incomplete, and sequences may repeat"
+        )
         losses.add(PARTIAL, what, "--keep-partial")
     return losses
 
@@ -81,7 +90,7 @@ def _show(found: Survey) -> None:
     identity = found.directory.identity
     typer.echo(f'Cluster "{identity.name}", from the data of node {found.directory.node.node_id}')
     if found.lost:
-        typer.echo(f"Not given: the data of node {', '.join(map(str, found.lost))}")
+        typer.echo(f"Not supplied: the data of node {', '.join(map(str, found.lost))}")
     typer.echo("")
     typer.echo(FORMAT.format("SHARD", "FROM", "VOTERS", "LAST ENTRY", "LAST COMMIT (UTC)", "COMPLETE"))
     for one in found.survivors:
@@ -90,7 +99,7 @@ def _show(found: Survey) -> None:
         lost = "the commits since its split" if found.is_split_again(shard.id) else "all rows"
         typer.echo(FORMAT.format(shard.id, "none", "", "", "", f"NO: {lost} are lost"))
     for damaged in found.damaged:
-        typer.echo(f"Damaged: shard {damaged.shard} in {damaged.directory.path}: {damaged.problem}")
+        typer.echo(f"Corrupt: shard {damaged.shard} in {damaged.directory.path}: {damaged.problem}")
     typer.echo("")
     if not all(one.complete for one in found.survivors):
         typer.echo(
@@ -98,10 +107,10 @@ def _show(found: Survey) -> None:
         )
     if found.point is not None:
         cut_at = _utc(found.timeline.time_of(found.point.timestamp))
-        typer.echo(f"All shards are cut at {cut_at} UTC, up to which they have every commit. Later ones are removed.")
-    typer.echo(
-        "The lost nodes can never come back to this cluster. Nothing of their data is used, if it is found later."
-    )
+        typer.echo(
+            f"All shards are rolled back to {cut_at} UTC. They have every commit up to then. Later ones are removed."
+        )
+    typer.echo("The lost nodes can never rejoin this cluster. Their data will not be used, even if it is found later.")
 
 
 def _row(one: Survivor, commit_us: int) -> tuple[str, ...]:
@@ -110,7 +119,7 @@ def _row(one: Survivor, commit_us: int) -> tuple[str, ...]:
         str(one.directory.node.node_id),
         ", ".join(map(str, one.extent.voters)),
         f"{one.extent.last:,}",
-        _utc(commit_us) if commit_us else "none of late",
+        _utc(commit_us) if commit_us else "none recently",
         "yes" if one.complete else "unknown",
     )
 

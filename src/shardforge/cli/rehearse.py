@@ -1,4 +1,4 @@
-"""`shardforge migrate --rehearse`: its options, its progress and its exit code."""
+"""Implements the options, progress output and exit code of `shardforge migrate --rehearse`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,20 @@ _SAY_SECONDS: Final = 2.0
 
 Logs = Annotated[
     list[Path] | None,
-    typer.Option(metavar="LOG", exists=True, dir_okay=False, help="Try the statements of this log at both sides."),
+    typer.Option(
+        metavar="LOG",
+        exists=True,
+        dir_okay=False,
+        help="Run the statements in this log on both databases, and compare.",
+    ),
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the rehearsal's report as JSON.")]
-Samples = Annotated[int, typer.Option(min=1, max=1000, help="The statements of each kind that are rehearsed.")]
-Timeout = Annotated[float, typer.Option(min=0.01, max=3600, help="Seconds for a rehearsed query at the source.")]
+Samples = Annotated[
+    int, typer.Option(min=1, max=1000, help="With --rehearse, how many statements of each kind to run.")
+]
+Timeout = Annotated[
+    float, typer.Option(min=0.01, max=3600, help="With --rehearse, the timeout in seconds for a query on the source.")
+]
 
 
 class _Progress:
@@ -42,7 +51,7 @@ class _Progress:
 
 
 def run(source: Server, cluster: Server, logs: Sequence[Path], samples: int, timeout: float, *, as_json: bool) -> None:
-    """Rehearse, and print the report. The exit code is 1 if the application would notice something."""
+    """Run the rehearsal and print its report. Exits with code 1 if the application would notice a difference."""
     import psycopg
 
     from shardforge.migration.rehearsal.rounds import read, rehearse

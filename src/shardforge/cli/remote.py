@@ -1,4 +1,4 @@
-"""How every command names its server, its user and its TLS, and how it reaches that server."""
+"""Defines the connection options that commands share (server, user and TLS), and sends their requests."""
 
 from __future__ import annotations
 
@@ -31,34 +31,34 @@ ASK_SECONDS = 6.0
 _PANEL = "Server"
 _SECURITY = "SHARDFORGE_SECURITY_"
 
-logging.getLogger("shardforge").addHandler(logging.NullHandler())  # the error says it all
+logging.getLogger("shardforge").addHandler(logging.NullHandler())  # the command's error message is enough
 
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """A server, and how to prove oneself to it. Fields are empty where nothing was said."""
+    """A server address and the credentials for it. A field is empty if its option was not given."""
 
     host: str = ""
-    """One address, or several with commas between them."""
+    """One address, or several separated by commas."""
     user: str = ""
     tls: Path | bool = False
-    """The authority to trust; True: those of the system."""
+    """The CA file to trust, or True to trust the system's CAs."""
     certificate: tuple[Path, Path] | None = None
-    """The user's, and its key."""
+    """The user's certificate and its private key."""
     node: SecurityConfig = field(default_factory=SecurityConfig)
-    """The certificates of a node, with which a command needs no password."""
+    """A node's TLS settings. A command that has a node's certificate needs no password."""
     key: Callable[[], str] = str
-    """Reads the cluster key, which does the same. It may be rotated while a command runs."""
+    """Reads the cluster key, which also replaces a password. A callable, since the key may rotate during a command."""
 
     def target(self) -> Target:
-        """For a client of gRPC."""
+        """Return the target for a gRPC client."""
         from shardforge.client.calls import Target  # loads gRPC
 
         user, password = self.user or DEFAULT_USER, os.environ.get("PGPASSWORD")
         return Target(self.host or DEFAULT_HOST, user, password, "", self.tls, self.certificate)
 
     def dsn(self, given: str | None = None) -> str:
-        """For a driver of PostgreSQL. The options win over a connection string that is `given`. Raises ConfigError."""
+        """Return a PostgreSQL connection string. The options override those in `given`. Raises ConfigError."""
         from psycopg import ProgrammingError
         from psycopg.conninfo import make_conninfo
 
@@ -74,15 +74,15 @@ class Remote:
             options |= {"sslcert": str(self.certificate[0]), "sslkey": str(self.certificate[1])}
         try:
             return make_conninfo(given or "", **options)
-        except ProgrammingError:  # its message may repeat a password
-            hint = 'Write "postgresql://user@host:5432/database" or "host=... dbname=...", or give --host HOST:PORT.'
+        except ProgrammingError:  # its message may contain a password
+            hint = 'Write "postgresql://user@host:5432/database" or "host=... dbname=...", or use --host HOST:PORT.'
             raise ConfigError("invalid connection string", hint=hint) from None
 
     def ask(self, method: str, body: bytes = b"", seconds: float = ASK_SECONDS) -> bytes:
-        """The answer to a request about the cluster. Raises DatabaseError.
+        """Send a request about the cluster, and return the response. Raises DatabaseError.
 
-        It is put as nodes put theirs, which needs no login and so works without a majority. Where that is refused, it
-        is put as a superuser.
+        The request is first sent over the peer protocol, which needs no login and therefore works without a quorum. If
+        that is refused, it is sent as a superuser.
         """
         if self.node.tls_ca or not self.tls:
             try:
@@ -93,7 +93,7 @@ class Remote:
         return self._ask_as_user(method, body, seconds)
 
     async def _ask_as_node(self, method: str, body: bytes, seconds: float) -> bytes:
-        from shardforge.cluster.key import ClusterKey  # other commands need none of it
+        from shardforge.cluster.key import ClusterKey  # imported lazily to keep other commands fast
         from shardforge.server.peer.network import PeerNetwork
         from shardforge.server.tls import peer_contexts
 
@@ -107,7 +107,7 @@ class Remote:
             return await network.ask(last, method, body, seconds)
         except NetworkError as error:
             if "demands TLS" in error.message:
-                error.hint = "Give --certs or --tls-ca, or a node's --config."
+                error.hint = "Specify --certs or --tls-ca, or a node's --config."
             raise
         finally:
             await network.close()
@@ -133,20 +133,27 @@ async def _answers(call: Any) -> bool:
 
 def remote_of(
     host: Annotated[
-        str, typer.Option(help="HOST[:PORT] of any node; the default is 127.0.0.1:5432.", rich_help_panel=_PANEL)
+        str, typer.Option(help="HOST[:PORT] of any node. By default, 127.0.0.1:5432.", rich_help_panel=_PANEL)
     ] = "",
-    user: Annotated[str, typer.Option(help="The role; PGPASSWORD has its password.", rich_help_panel=_PANEL)] = "",
+    user: Annotated[
+        str, typer.Option(help="The role to log in as. The password is read from PGPASSWORD.", rich_help_panel=_PANEL)
+    ] = "",
     tls_ca: Annotated[
-        Path | None, typer.Option(help="Use TLS, and trust the authority in this file.", rich_help_panel=_PANEL)
+        Path | None,
+        typer.Option(help="Use TLS, and trust the certificate authority in this file.", rich_help_panel=_PANEL),
     ] = None,
     certs: Annotated[
-        Path | None, typer.Option(help="Use TLS with a folder of `shardforge cert`.", rich_help_panel=_PANEL)
+        Path | None,
+        typer.Option(help="Use TLS, with a directory created by `shardforge cert`.", rich_help_panel=_PANEL),
     ] = None,
     config: Annotated[
-        Path | None, typer.Option(help="A node's shardforge.toml, for its address and TLS.", rich_help_panel=_PANEL)
+        Path | None,
+        typer.Option(
+            help="Read the address and TLS settings from a node's configuration file.", rich_help_panel=_PANEL
+        ),
     ] = None,
 ) -> Remote:
-    """The server that the options name. Raises DatabaseError."""
+    """Build a `Remote` from the connection options. Raises DatabaseError."""
     environment = {name: value for name, value in os.environ.items() if config or name.startswith(_SECURITY)}
     settings = load(config, environment, {})
     security = settings.security
@@ -171,21 +178,21 @@ def _address_in(settings: Config) -> str:
     cluster = settings.cluster
     host, port = split_address(cluster.bind_address)
     if cluster.advertise_address and settings.security.tls_ca:
-        return cluster.advertise_address  # its certificate is sure to name that
+        return cluster.advertise_address  # the certificate is certain to include this name
     return join_address(("::1" if ":" in host else "127.0.0.1") if is_wildcard(host) else host, port)
 
 
 def _key_in(settings: Config) -> str:
-    from shardforge.storage.layout import DataDirectory  # other commands need none of it
+    from shardforge.storage.layout import DataDirectory  # imported lazily to keep other commands fast
 
     try:
         return DataDirectory.key_in(Path(settings.cluster.data_directory))[0]
-    except PermissionError, DatabaseError:  # a password may do instead
+    except PermissionError, DatabaseError:  # a password may work instead
         return ""
 
 
 def with_remote[T](command: Callable[..., T]) -> Callable[..., T]:
-    """Give a command the options of `remote_of` in place of its parameter `remote`."""
+    """Decorate a command, replacing its `remote` parameter with the options of `remote_of`."""
     shared = inspect.signature(remote_of, eval_str=True).parameters
     own = [one for one in inspect.signature(command, eval_str=True).parameters.values() if one.name != "remote"]
 
@@ -204,7 +211,7 @@ def with_remote[T](command: Callable[..., T]) -> Callable[..., T]:
 
 
 def local_path(path: Path | None) -> Path | None:
-    """Check an argument that names a file or folder to make, so that none is named after an address."""
+    """Validate the path of a file or directory to create, rejecting a network address given by mistake."""
     if path is not None and is_address(str(path)):
         raise typer.BadParameter("expected a path on this machine, not an address")
     return path

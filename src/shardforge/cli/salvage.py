@@ -1,4 +1,4 @@
-"""`shardforge salvage`: what a node with damaged files can still read, as CSV files, and what it cannot."""
+"""Implements `shardforge salvage`, which exports the readable data of a corrupt node as CSV and reports the gaps."""
 
 from __future__ import annotations
 
@@ -46,24 +46,24 @@ Connection = psycopg.Connection[tuple[Any, ...]]
 @with_remote
 def salvage(
     remote: Remote,
-    out: Annotated[Path, typer.Argument(help="A new folder for the files.", callback=local_path)],
-    dsn: Annotated[str, typer.Option(help="A PostgreSQL connection string.")] = "",
+    out: Annotated[Path, typer.Argument(help="The directory to create for the exported files.", callback=local_path)],
+    dsn: Annotated[str, typer.Option(help="The node to read, as a PostgreSQL connection string.")] = "",
     accept: Accept = None,
 ) -> None:
-    """Write out all rows that a node with damaged files can still read, and say which ones are missing.
+    """Export all rows that a node with corrupt files can still read, and report what is missing.
 
-    Exit code 1 when some are.
+    The exit code is 1 if any rows are missing.
     """
     server, losses = remote.dsn(dsn), Losses(accept or ())
     try:
         _Salvage(out, losses).run(server)
     except FileExistsError:
-        fail(StorageError(f'"{out}" exists already', "58P02"))
+        fail(StorageError(f'"{out}" already exists', "58P02"))
     except (psycopg.Error, OSError) as error:
         fail(StorageError(str(error).strip()))
     for loss in losses.found:
         typer.echo(loss.what)
-    typer.echo(f"{'what is left is' if losses.found else 'all rows are'} in {out}")
+    typer.echo(f"{'the readable rows are' if losses.found else 'all rows are'} in {out}")
     try:
         losses.check()
     except LossError as error:
@@ -81,7 +81,7 @@ class _Salvage:
         self._sequences: list[Sequence[object]] = [("database", "schema", "sequence", "last_value", "is_called")]
 
     def run(self, dsn: str) -> None:
-        """Report each gap as a loss."""
+        """Export every database, and record each gap as a loss."""
         with libpq.connect(dsn, autocommit=True, client_encoding="UTF8") as connection:
             databases = connection.execute(_DATABASES).fetchall()
         for database, is_open in databases:
@@ -96,7 +96,7 @@ class _Salvage:
                 file.write(text.encode())
 
     def _database(self, connection: Connection, database: str) -> None:
-        from shardforge.migration.servers import TEXT_FORMS  # other commands need neither
+        from shardforge.migration.servers import TEXT_FORMS  # imported lazily to keep other commands fast
         from shardforge.sql.catalog.replication.connections import UNHINDERED
 
         connection.add_notice_handler(lambda notice: self._losses.add("rows", f"{database}: {notice.message_primary}"))

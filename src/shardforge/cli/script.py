@@ -1,4 +1,4 @@
-"""Reads a script as psql does: SQL statements, backslash commands, and the data of COPY FROM STDIN between them."""
+"""Splits a script as psql does, into SQL statements, backslash commands, and inline COPY FROM STDIN data."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ _END_OF_DATA: Final = (b"\\.\n", b"\\.\r\n", b"\\.")
 
 
 class Script:
-    """A source of lines. None is read before it is needed, since a statement decides how the next ones are read."""
+    """A source of lines. Lines are read lazily, since a statement can change how the following ones are parsed."""
 
     def __init__(self, lines: Iterable[bytes], name: str = "") -> None:
-        """`name`: of the file, for messages."""
+        """`name` is the file name to show in messages."""
         self._lines = enumerate(lines, 1)
         self._name = name
         self._number = 0
         self.pending: list[bytes] = []
-        """The beginning of a statement whose end is still to come."""
+        """The text so far of an unfinished statement."""
         self.has_quit = False
         """Once it is set, no more lines are read."""
 
@@ -33,7 +33,7 @@ class Script:
 
     def commands(self, session: ConnectionInfo) -> Iterator[bytes]:
         """Yield each statement and backslash command. The session's settings may change between them."""
-        from shardforge.sql.parse.splitting import Splitter  # loads the parser, which -c does without
+        from shardforge.sql.parse.splitting import Splitter  # imported lazily, since -c does not need the parser
 
         splitter = Splitter()
         for number, data in self._lines:
@@ -46,7 +46,7 @@ class Script:
                     splitter = Splitter(
                         backslashes_escape=session.parameter_status("standard_conforming_strings") == "off"
                     )
-                    start = _NOTHING.match(line, start).end()  # type: ignore[union-attr]  # it may be empty
+                    start = _NOTHING.match(line, start).end()  # type: ignore[union-attr]  # it always matches
                 stop = splitter.find_stop(line, start)
                 sign = line[stop : stop + 1]
                 part = line[start:stop] + ("\n" if sign == "\\" else sign)  # a command takes the rest of its line
@@ -69,7 +69,7 @@ class Script:
         return text
 
     def copy_data(self, *, is_binary: bool) -> Iterator[bytes]:
-        r"""Yield the lines before the next `\.`. Binary data goes on to the end."""
+        r"""Yield the lines before the next `\.`. Binary data continues to the end of the input."""
         for number, line in self._lines:
             self._number = number
             if line in _END_OF_DATA and not is_binary:

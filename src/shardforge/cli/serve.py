@@ -1,4 +1,4 @@
-"""One node in this process, until a signal, or until it has left its cluster."""
+"""Runs one node in this process, until a signal arrives or the node leaves its cluster."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ log = logging.getLogger("shardforge.node")
 
 
 class Launch(NamedTuple):
-    """What all processes of a machine are started with."""
+    """The startup arguments shared by all processes of a machine."""
 
     read_config: Callable[[], Config]
     listening_since: float | None
@@ -53,7 +53,10 @@ class Launch(NamedTuple):
     def environment(
         self, sockets: Sequence[socket.socket], siblings: Siblings | None = None, *, hands_on: bool = False
     ) -> Environment:
-        """The environment of a server whose `sockets` listen already. `hands_on`: it gives clients to its siblings."""
+        """Return the environment of a node whose `sockets` are already listening.
+
+        `hands_on` is set if the node passes client connections on to its sibling processes.
+        """
         return Environment(
             clock=SystemClock(time_ns),
             read_config=partial(read_side_file, CONFIGURATION, self.read_config),
@@ -64,27 +67,32 @@ class Launch(NamedTuple):
 
 
 def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node], None] = lambda node: None) -> bool:
-    """Make a node, and run it until SIGINT, SIGTERM or its leave; whether it has left.
+    """Create a node and run it until SIGINT, SIGTERM or its removal. Returns whether it left the cluster.
 
-    `ready` is called once, when the node runs. Raises DatabaseError.
+    `ready` is called once, when the node has started. Raises DatabaseError.
     """
     speak_early()
     if limits.CHOICE:
-        log.warning("this node is slow, and only fit for tests: %s", limits.report())
+        log.warning("this node is slow, and suitable only for tests: %s", limits.report())
     allow_deep_statements()
     files = allow_many_files()
     if config.sql.max_connections > files // 2:
-        log.warning("sql.max_connections = %d is much for %d open files (ulimit -n)", config.sql.max_connections, files)
+        log.warning(
+            "sql.max_connections = %d is high for a limit of %d open files (ulimit -n)",
+            config.sql.max_connections,
+            files,
+        )
     scheduler = Scheduler(perf_counter, collects=True)
     yielding.use(scheduler, everywhere=True)
-    # A thread asks for the interpreter only after it has waited so long at a stretch, and each slice ends its wait.
+    # A thread requests the GIL only after waiting for a full switch interval, and the end of each time slice restarts
+    # that wait. The interval must therefore be shorter than a slice.
     sys.setswitchinterval(SLICE_SECONDS / 2)
     with Alarm(scheduler), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(lambda: make(config), ready))
 
 
 def say_why_slow() -> None:
-    """Log why this is the plain build, if it is. pip hides what a build that succeeds has said."""
+    """If this is the plain build, log why. pip hides the output of a successful build."""
     note, slow = resources.files("shardforge") / "why_plain.txt", "this is the plain build, which is about half as fast"
     if note.is_file():
         log.warning("%s, because it could not be compiled: %s", slow, note.read_text(encoding="utf-8"))
@@ -102,7 +110,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")  # noqa: TID251
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
-    if not starting.done() and node.parts is None:  # it waits for its cluster, perhaps for ever
+    if not starting.done() and node.parts is None:  # it is waiting for its cluster, possibly forever
         starting.cancel()
         await asyncio.wait({starting})
         return False
@@ -132,7 +140,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     if not left or dismissed.result() is not None:
         return False
     if node.machine is None:
-        typer.echo(f"Node {node.id} has left the cluster. Its data directory is not needed any more.")
+        typer.echo(f"Node {node.id} has left the cluster. Its data directory is no longer needed.")
     return True
 
 

@@ -1,4 +1,4 @@
-"""`shardforge shard`: what is done to one shard by hand. What is seen of them is in `shardforge cluster shards`."""
+"""Implements `shardforge shard`, the manual operations on shards. `shardforge cluster shards` lists them."""
 
 from __future__ import annotations
 
@@ -13,25 +13,30 @@ from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
-    help="Manage shards by hand.",
+    help="Split, merge and move shards manually.",
     no_args_is_help=True,
 )
 
 SPLIT_SECONDS = 840.0
-"""A little longer than the controller gives it."""
+"""Slightly longer than the controller's timeout for a split."""
 
 
 @app.command()
 @with_remote
 def split(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
+    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
     at: Annotated[
         str,
-        typer.Option(help="Where the new shard begins: a key or its prefix, in hex; by default where it balances."),
+        typer.Option(
+            help="The first key of the new shard, or a prefix of it, in hex. By default, a balanced split point."
+        ),
     ] = "",
 ) -> None:
-    """Split a shard in two while it serves; only `shard merge` undoes it."""
+    """Split a shard in two, online.
+
+    A manual split is never merged automatically. Use `shard merge` to undo it.
+    """
     try:
         key = bytes.fromhex(at)
     except ValueError:
@@ -44,49 +49,49 @@ def split(
 @with_remote
 def move(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
-    source: Annotated[str, typer.Option("--from", help="The id or name of the node whose vote goes.")],
-    target: Annotated[str, typer.Option("--to", help="The id or name of the node that gets it.")],
+    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
+    source: Annotated[str, typer.Option("--from", help="The id or name of the node that has the replica.")],
+    target: Annotated[str, typer.Option("--to", help="The id or name of the node that receives the replica.")],
 ) -> None:
-    """Give one replica of a shard another home while it serves."""
+    """Move one replica of a shard to another node, online."""
     status = ask_status(remote)
     body = msgspec.msgpack.encode((shard, resolve(status, source), resolve(status, target)))
     remote.ask("shard.move", body, PATIENT_SECONDS)
-    typer.echo(f"shard {shard} is on node {target}, and on node {source} no more")
+    typer.echo(f"shard {shard} was moved from node {source} to node {target}")
 
 
 @app.command()
 @with_remote
 def scatter(
     remote: Remote,
-    table: Annotated[str, typer.Option(help="Only the shards of this table, as [SCHEMA.]NAME; else all.")] = "",
-    database: Annotated[str, typer.Option(help="Where the table is.")] = "shardforge",
+    table: Annotated[str, typer.Option(help="Spread only the shards of this table, given as [SCHEMA.]NAME.")] = "",
+    database: Annotated[str, typer.Option(help="The database that contains the table.")] = "shardforge",
 ) -> None:
-    """Make replicas and leaderships even over the nodes now."""
+    """Spread replicas and leaders evenly over the nodes now."""
     schema, _, name = table.rpartition(".")
     body = msgspec.msgpack.encode((database, schema or "public", name))
     answer = remote.ask("shard.scatter", body)
     moves, transfers = msgspec.msgpack.decode(answer)
-    typer.echo(f"{moves} replicas move and {transfers} leaderships are handed over; see `cluster events`")
+    typer.echo(f"moving {moves} replicas and transferring {transfers} leaderships; see `cluster events`")
 
 
 @app.command()
 @with_remote
 def merge(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
+    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
 ) -> None:
-    """Make the next shard in key order a part of a shard while it serves."""
+    """Merge the next shard in key order into this shard, online."""
     answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
-    typer.echo(f"shard {msgspec.msgpack.decode(answer)} is a part of shard {shard} now")
+    typer.echo(f"shard {msgspec.msgpack.decode(answer)} was merged into shard {shard}")
 
 
 @app.command()
 @with_remote
 def accept_loss(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
+    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
 ) -> None:
-    """Let a quarantined shard answer again, without what it has lost."""
+    """Accept a quarantined shard's data loss, so that it serves requests again."""
     remote.ask("shard.accept_loss", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
-    typer.echo(f"shard {shard} answers again; check it: shardforge cluster verify --constraints")
+    typer.echo(f"shard {shard} is serving again; check it with: shardforge cluster verify --constraints")

@@ -1,4 +1,4 @@
-"""`shardforge sql`: runs a prompt, scripts or single commands as psql does with ON_ERROR_STOP, on any server."""
+"""Implements `shardforge sql`, which runs a prompt, scripts or commands like psql with ON_ERROR_STOP, on any server."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ KEYWORDS: Final = (
     "VALUES VIEW WHERE WITH"
 )
 DESCRIBING: Final = r"\d \dt \di \dv \dm \ds \df \dT \dD \dn \du \dp \ddp \dx \l \sf".split()
-HELP: Final = rf"""{" ".join(DESCRIBING)}  describe objects; they take + and a pattern
+HELP: Final = rf"""{" ".join(DESCRIBING)}  describe objects; add + for details, or a pattern
 \timing [on|off]  show how long statements take     \x [on|off]  show each column on a line of its own
-\password [role]  change a password                 \q  leave; statements end with ; and Ctrl-C cancels one"""
+\password [role]  change a password                 \q  quit; statements end with ; and Ctrl-C cancels one"""
 _NAMES: Final = (
     "SELECT table_name FROM information_schema.tables WHERE table_schema = 'public' "
     "UNION SELECT column_name FROM information_schema.columns WHERE table_schema = 'public'"
@@ -37,7 +37,7 @@ _NAMES: Final = (
 
 
 class Shell:
-    """The commands of one session."""
+    """Runs the commands of one session."""
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._connection = connection
@@ -62,11 +62,11 @@ class Shell:
 
     def _backslash(self, name: str, argument: str) -> bool:
         exchange = self._exchange
-        if self._restriction:  # pg_dump asks for this, in case a name in the dump is read as a command
+        if self._restriction:  # pg_dump sets this, in case a name in the dump is parsed as a command
             if (name, argument) != ("\\unrestrict", self._restriction):
                 return exchange.fail("backslash commands are restricted; only \\unrestrict with its key is allowed")
             self._restriction = ""
-        elif any(word.startswith("\\") for word in argument.split()):  # psql would begin another command, or SQL
+        elif any(word.startswith("\\") for word in argument.split()):  # psql would start another command, or SQL
             return exchange.fail(f"{name}: a backslash command needs a line of its own")
         elif name == "\\restrict" and argument:
             self._restriction = argument
@@ -91,7 +91,7 @@ class Shell:
         return True
 
     def _change_password(self, role: str) -> bool:
-        """The server gets only the password's verifier."""
+        """Change a role's password. Only the SCRAM verifier is sent to the server."""
         password = getpass(f'Enter new password for user "{role}": ')
         if password != getpass("Enter it again: "):
             return self._exchange.fail("Passwords didn't match.")
@@ -115,7 +115,7 @@ class Shell:
         return True
 
     def run_all(self, commands: Sequence[str], files: Sequence[Path], *, is_atomic: bool) -> bool:
-        """Run commands and scripts up to the first error, and return whether there was none. Raises OSError."""
+        """Run commands and scripts until the first error, and return whether all succeeded. Raises OSError."""
         if is_atomic:
             self._connection.execute("BEGIN")
         if not all(map(self.run, self._commands(commands, files))):
@@ -124,7 +124,7 @@ class Shell:
         if is_atomic:
             return self._exchange.run(b"COMMIT", is_quiet=True)
         is_idle = self._connection.info.transaction_status == TransactionStatus.IDLE
-        return is_idle or self._exchange.fail("shardforge: a transaction has no COMMIT, and is rolled back")
+        return is_idle or self._exchange.fail("shardforge: a transaction was not committed, and is rolled back")
 
     def _commands(self, commands: Sequence[str], files: Sequence[Path]) -> Iterator[bytes]:
         yield from map(os.fsencode, commands)
@@ -134,7 +134,7 @@ class Shell:
                 yield from self._exchange.script.commands(self._connection.info)
 
     def interact(self) -> None:
-        """Prompt until the user leaves. Ctrl-C discards what has been typed."""
+        """Prompt until the user quits. Ctrl-C discards the current input."""
         from prompt_toolkit import PromptSession, completion, history, lexers  # slow to load
         from pygments.lexers.sql import PostgresLexer
 
@@ -170,7 +170,7 @@ class Shell:
             with suppress(KeyboardInterrupt):
                 for command in self._exchange.script.commands(info):
                     self.run(command)
-                    if self._exchange.script.has_quit:  # unlike a script, it drops an unfinished statement
+                    if self._exchange.script.has_quit:  # unlike a script, the prompt drops an unfinished statement
                         break
 
 
@@ -185,7 +185,7 @@ def run_shell(dsn: str, commands: Sequence[str], files: Sequence[Path], *, is_at
                 return 0 if shell.run_all((), files or [Path("-")], is_atomic=is_atomic) else EXIT_SCRIPT_FAILED
             shell.interact()
             return 0
-    except BrokenPipeError:  # the reader has seen enough, and typer ends quietly
+    except BrokenPipeError:  # the reader closed the pipe; typer exits quietly
         raise
     except (psycopg.Error, OSError) as error:
         print(f"shardforge: {error}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""Keys and certificates in PEM form, as OpenSSL's strict checks, gRPC and browsers accept them."""
+"""Generates PEM keys and certificates that OpenSSL's strict checks, gRPC and browsers all accept."""
 
 from __future__ import annotations
 
@@ -19,21 +19,23 @@ _COMMON_NAME_MAX = 64
 
 
 def new_authority(name: str, days: int) -> tuple[bytes, bytes]:
-    """The certificate and the key of an authority."""
+    """Return the certificate and private key of a new CA."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(f"{name} {secrets.token_hex(4)}")  # so that a file can hold an old and a new one
+    subject = _name(f"{name} {secrets.token_hex(4)}")  # unique, so that one file can hold an old and a new CA
     return _finished(_begun(subject, subject, key, days, authority=True), key, key)
 
 
 def signed(authority: bytes, authority_key: bytes, name: str, hosts: Sequence[str], days: int) -> tuple[bytes, bytes]:
-    """The certificate and the key of a node at `hosts`, or of a client if there are none. Raises QueryError."""
+    """Return a certificate and key for a node at `hosts`, or for a client if `hosts` is empty. Raises QueryError."""
     try:
         issuer = x509.load_pem_x509_certificate(authority)
         signer = serialization.load_pem_private_key(authority_key, None)
     except (ValueError, TypeError) as error:
-        raise QueryError(f"the authority cannot be read: {error}", "F0000") from error
+        raise QueryError(f"the certificate authority cannot be read: {error}", "F0000") from error
     if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != issuer.public_key():
-        raise QueryError("the authority's key is not the one that `shardforge cert ca` has made for it", "F0000")
+        raise QueryError(
+            "the certificate authority's key is not the one that `shardforge cert ca` created for it", "F0000"
+        )
     key = ec.generate_private_key(ec.SECP256R1())
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
     builder = _begun(_name(name), issuer.subject, key, days, authority=False)

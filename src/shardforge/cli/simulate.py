@@ -1,4 +1,4 @@
-"""`shardforge sim`: a whole cluster in this process, in virtual time, from a seed; for developers of the database."""
+"""Implements `shardforge sim`, which simulates a whole cluster in this process, in virtual time, from a seed."""
 
 from __future__ import annotations
 
@@ -16,40 +16,61 @@ from shardforge.cli.output import fail
 from shardforge.errors import QueryError
 
 MACHINES_MIN = 3
-"""On fewer machines, a damaged disk would lose data."""
+"""With fewer machines, one corrupt disk would lose data."""
 SICK_NODES_MIN = 3
 
 
 def simulate(
     seed: Annotated[int, typer.Option(help="The first seed.")] = 1,
-    runs: Annotated[int | None, typer.Option(min=1, help="How many seeds; by default one.")] = None,
+    runs: Annotated[int | None, typer.Option(min=1, help="The number of seeds to run. By default, one.")] = None,
     mixed: Annotated[
-        bool, typer.Option("--mixed", help="Each seed chooses limits, cluster, settings, workloads and faults.")
+        bool, typer.Option("--mixed", help="Let each seed choose the limits, cluster, settings, workloads and faults.")
     ] = False,
-    duration: Annotated[str, typer.Option("--for", help="With --mixed: begin new seeds for so long, as 10m.")] = "",
-    jobs: Annotated[int, typer.Option(min=1, help="With --mixed: how many seeds run at once.")] = 1,
-    minutes: Annotated[float | None, typer.Option(min=0.01, help="Virtual minutes of faults; by default 1.")] = None,
+    duration: Annotated[
+        str, typer.Option("--for", help="With --mixed, keep starting new seeds for this long, such as 10m.")
+    ] = "",
+    jobs: Annotated[int, typer.Option(min=1, help="With --mixed, the number of seeds to run in parallel.")] = 1,
+    minutes: Annotated[
+        float | None, typer.Option(min=0.01, help="How long to inject faults, in virtual minutes. By default, 1.")
+    ] = None,
     workload: Annotated[
-        str, typer.Option(help="register, bank, ddl and more; by default all in turn. bank+ddl runs both at once.")
+        str,
+        typer.Option(
+            help="The workload, such as register, bank or ddl. Use bank+ddl to run two at once. By default,"
+            " all workloads run in turn."
+        ),
     ] = "",
     faults: Annotated[
-        str, typer.Option(help="Kinds of faults with commas between them, or none; by default all.")
+        str, typer.Option(help="The kinds of faults to inject, separated by commas, or none. By default, all.")
     ] = "",
-    nodes: Annotated[int | None, typer.Option(min=1, max=256, help="Nodes in the cluster; by default 3.")] = None,
-    observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
-    processes: Annotated[int, typer.Option(min=1, help="How many of them share each machine.")] = 1,
-    rocksdb: Annotated[bool, typer.Option("--rocksdb", help="Use real RocksDB. Such a run is inexact.")] = False,
-    upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
-    cuts: Annotated[bool, typer.Option("--cuts", help="Only cut single links, and demand progress meanwhile.")] = False,
-    sick: Annotated[bool, typer.Option("--sick", help="Only make nodes sick, and demand progress meanwhile.")] = False,
+    nodes: Annotated[int | None, typer.Option(min=1, max=256, help="The number of nodes. By default, 3.")] = None,
+    observers: Annotated[int, typer.Option(min=0, help="How many of the nodes are non-voting observers.")] = 0,
+    processes: Annotated[int, typer.Option(min=1, help="How many nodes share each machine.")] = 1,
+    rocksdb: Annotated[
+        bool, typer.Option("--rocksdb", help="Use real RocksDB. The run is then not exactly reproducible.")
+    ] = False,
+    upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the previous release.")] = False,
+    cuts: Annotated[
+        bool,
+        typer.Option("--cuts", help="Only cut single network links, and require the cluster to keep making progress."),
+    ] = False,
+    sick: Annotated[
+        bool, typer.Option("--sick", help="Only slow nodes down, and require the cluster to keep making progress.")
+    ] = False,
     traffic: Annotated[
         int | None,
         typer.Option(
-            min=1, max=10_000, metavar="SHARDS", help="Count the messages of this many shards, without faults."
+            min=1,
+            max=10_000,
+            metavar="SHARDS",
+            help="Count the messages in a cluster of this many shards, without faults.",
         ),
     ] = None,
 ) -> None:
-    """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
+    """Run a deterministic simulation of a cluster under faults (for ShardForge developers).
+
+    The exit code is 1 if a check fails. Running the same seed again reproduces the failure.
+    """
     from shardforge.sim.faults import DISASTERS, KINDS, OPERATIONS
     from shardforge.sim.options import Options, chosen_options
     from shardforge.sim.search import search
@@ -81,7 +102,7 @@ def simulate(
                 typer.echo("FAILED: " + limits.command(f"shardforge sim --seed {number} --workload {work} {again}"))
         raise typer.Exit(int(failed))
     if upgrade or cuts or sick or traffic or (workload and len(works) > 1):
-        fail(QueryError("--mixed: it takes one --workload, and no --upgrade, --cuts, --sick or --traffic", "22023"))
+        fail(QueryError("--mixed: accepts only one --workload, and no --upgrade, --cuts, --sick or --traffic", "22023"))
     if limits.CHOICE and not runs and not duration:
         options = asdict(chosen_options(seed)) | options | ({"workload": workload} if workload else {})
         raise typer.Exit(int(not _passes(seed, str(Options(**options)), options)))
@@ -94,22 +115,20 @@ def _workloads(text: str, upgrade: bool) -> list[str]:
 
     names = _chosen("--workload", text.replace("+", ","), list(WORKLOADS if upgrade else ALL_WORKLOADS))
     if any(clash(one.split("+")) for one in text.split(",")):
-        fail(QueryError(f"--workload: {text} cannot run at once", "22023"))
+        fail(QueryError(f"--workload: {text} cannot run together", "22023"))
     return names if text == "all" else text.split(",")
 
 
 def _check_shape(nodes: int, observers: int, processes: int, upgrade: bool, cuts: bool, sick: bool) -> None:
     if observers >= nodes:
-        fail(QueryError("--observers: somebody has to vote", "22023"))
+        fail(QueryError("--observers: at least one node must be a voter", "22023"))
     if processes > 1 and (nodes % processes or nodes // processes < MACHINES_MIN or observers or cuts or sick):
         needs = f"the nodes of {MACHINES_MIN} or more whole machines, and none of --observers, --cuts and --sick"
-        fail(QueryError(f"--processes: it takes {needs}", "22023"))
+        fail(QueryError(f"--processes: requires {needs}", "22023"))
     if cuts and (upgrade or nodes == 1):
-        fail(QueryError("--cuts: it takes several nodes, all of this release", "22023"))
+        fail(QueryError("--cuts: requires several nodes, all of this release", "22023"))
     if sick and (upgrade or cuts or nodes - observers < SICK_NODES_MIN):
-        fail(
-            QueryError(f"--sick: it takes {SICK_NODES_MIN} nodes that vote, and neither --cuts nor --upgrade", "22023")
-        )
+        fail(QueryError(f"--sick: requires {SICK_NODES_MIN} voting nodes, and neither --cuts nor --upgrade", "22023"))
 
 
 def _passes(seed: int, title: str, options: dict[str, Any]) -> bool:

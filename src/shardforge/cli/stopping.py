@@ -1,4 +1,4 @@
-"""`shardforge cluster prepare-stop`: what a supervisor runs beside a node before it sends SIGTERM."""
+"""Implements `shardforge cluster prepare-stop`, which a supervisor runs on a node's machine before sending SIGTERM."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ EXIT_NEEDED: Final = 1
 PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 30.0
 SILENCE_SECONDS: Final = 60.0
-"""A node that says nothing for so long hangs. It cannot be asked, and only a restart brings its votes back."""
+"""A node that is unresponsive for this long is hung. It cannot be queried, and only a restart lets it vote again."""
 KNOCK_SECONDS: Final = 5.0
 _KNOCK: Final = struct.pack("!II", 8, 80877104)
-"""PostgreSQL's GSSENCRequest. Every node declines it with one byte, and needs neither TLS nor a login for that."""
+"""The liveness probe, a PostgreSQL GSSENCRequest. Every node declines it with one byte, without TLS or a login."""
 _REFUSALS: Final = ("28000", "28P01", "42501", "F0000")
-"""Asking again does not mend these."""
+"""Errors that a retry cannot fix."""
 
 
 class _Sign(Enum):
-    """What a knock at the node's port shows."""
+    """The result of probing the node's port."""
 
     ABSENT = auto()
     SILENT = auto()
@@ -43,16 +43,26 @@ class _Sign(Enum):
 
 
 def prepare_stop(
-    config: Annotated[Path | None, typer.Option(help="The node's shardforge.toml; variables count too.")] = None,
-    leave: Annotated[bool, typer.Option("--leave", help="Have the node hand its replicas over and leave.")] = False,
-    check: Annotated[
-        bool, typer.Option("--check", help="Only say whether it could stop now. This holds no other node back.")
+    config: Annotated[
+        Path | None, typer.Option(help="The node's configuration file. Environment variables also apply.")
+    ] = None,
+    leave: Annotated[
+        bool, typer.Option("--leave", help="Move the node's replicas away, and remove it from the cluster.")
     ] = False,
-    wait: Annotated[float | None, typer.Option(min=0, help="Exit with 1 after so many seconds.")] = None,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check", help="Only report whether the node could stop now, without blocking other nodes from stopping."
+        ),
+    ] = False,
+    wait: Annotated[float | None, typer.Option(min=0, help="Give up with exit code 1 after this many seconds.")] = None,
 ) -> None:
-    """Wait until the cluster can spare this machine's node. Run it beside the node, before you stop that."""
+    """Wait until the local node can be stopped safely.
+
+    Run this on the node's machine before you stop the node.
+    """
     if check and leave:
-        raise typer.BadParameter("it does not go with --leave", param_hint="--check")
+        raise typer.BadParameter("cannot be combined with --leave", param_hint="--check")
     heard = time.monotonic()
     deadline = heard + (wait if wait is not None else 0.0 if check else math.inf)
     try:
@@ -75,17 +85,17 @@ def prepare_stop(
             if time.monotonic() >= deadline:
                 raise typer.Exit(EXIT_NEEDED)
             told = reason
-            time.sleep(PAUSE_SECONDS * random.uniform(0.5, 1.5))  # two that ask in step would refuse each other
-        if sign is _Sign.ABSENT:  # a wrong address must not pass for an answer
-            typer.echo(f"no node listens at {address}, so there is none to wait for", err=True)
+            time.sleep(PAUSE_SECONDS * random.uniform(0.5, 1.5))  # jitter: two nodes in lockstep would block each other
+        if sign is _Sign.ABSENT:  # a wrong address must not be mistaken for permission to stop
+            typer.echo(f"no node is listening on {address}, so there is nothing to wait for", err=True)
     except DatabaseError as error:
         fail(error)
     typer.echo("the node could stop now" if check else "the node may stop")
 
 
 def _obstacle(remote: Remote, *, leave: bool, check: bool) -> str:
-    """Why the node should run on; "" if it need not. Raises DatabaseError."""
-    from shardforge.cluster.founding import Presence  # other commands need none of it
+    """Return why the node must keep running, or "" if it can stop. Raises DatabaseError."""
+    from shardforge.cluster.founding import Presence  # imported lazily to keep other commands fast
     from shardforge.cluster.members import ACTIVE
 
     try:
@@ -101,11 +111,11 @@ def _obstacle(remote: Remote, *, leave: bool, check: bool) -> str:
         if error.sqlstate in _REFUSALS:
             raise
         return error.message
-    return f"node {presence.node} hands its replicas over"  # it ends by itself when it has left
+    return f"node {presence.node} is handing over its replicas"  # the node exits by itself once it has left
 
 
 def _knock(address: str) -> _Sign:
-    """Whether the node's event loop runs. No fault of certificates or names can make a working node look silent."""
+    """Probe whether the node's event loop is running. Certificate or name errors cannot make a live node look hung."""
     host, port = split_address(address)
     if is_wildcard(host):
         host = "::1" if ":" in host else "127.0.0.1"
@@ -117,6 +127,6 @@ def _knock(address: str) -> _Sign:
         return _Sign.ABSENT
     except TimeoutError:
         return _Sign.SILENT
-    except OSError:  # this shows neither, so the node is asked
+    except OSError:  # inconclusive, so the caller queries the node
         return _Sign.ALIVE
     return _Sign.ALIVE

@@ -1,4 +1,4 @@
-"""A trial restore: a whole backup into a node made for it, whose constraints and indexes must hold."""
+"""Tests a backup by restoring it into a temporary node and checking its constraints and indexes."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ class Trial(NamedTuple):
     lines: list[str]
     """The findings of `cluster verify --constraints`, and then a summary of each database."""
     states: set[State]
-    """The states that the findings have."""
+    """The distinct states of the findings."""
 
 
 async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callable[[int, int], None]) -> Trial:
-    """Restore a moment and check it. Raises DatabaseError."""
+    """Restore the backup as of `at`, and check the result. Raises DatabaseError."""
     defaults = Config()
     with tempfile.TemporaryDirectory(prefix="shardforge-trial-") as folder:
         cluster = replace(defaults.cluster, data_directory=folder, bind_address="127.0.0.1:0")
         quiet = replace(defaults.monitoring, log_level="error")
-        # Nobody gets the secret. Without one, any user of the machine could read the backup's rows as a superuser.
+        # The secret is never shared. Without one, any local user could read the backup's rows as a superuser.
         node = Node(replace(defaults, cluster=cluster, monitoring=quiet), Environment(secret=new_secret()))
         await node.start()
         try:

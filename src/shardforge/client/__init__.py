@@ -1,12 +1,13 @@
-"""This package is the Python API. Plain code uses `connect`, and asyncio code uses `connect_async`.
+"""The Python API. Synchronous code uses `connect`, and asyncio code uses `connect_async`.
 
     with shardforge.client.connect("127.0.0.1:5432") as database:
         database.execute("INSERT INTO note VALUES ($1, $2)", [1, "hello"])
         for (body,) in database.execute("SELECT body FROM note").rows: ...
         database.transaction(["UPDATE ...", ("DELETE ... WHERE id = $1", [7])], commit_key="order 7")
 
-Each `execute` is a transaction; `transaction` takes its statements at once. Errors are `shardforge.errors`.
-SQL runs on kept PostgreSQL connections (`pool`), and the cluster's operations use gRPC (`calls`).
+Each `execute` is its own transaction, and `transaction` takes all its statements in one call. The exceptions are
+defined in `shardforge.errors`. SQL runs on pooled PostgreSQL connections (`pool`), and cluster operations use gRPC
+(`calls`).
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ def connect(
     database: str = "",
     tls: bool | str | Path = False,
 ) -> Client:
-    """A client of the node at "host:port"; of several addresses, separated by commas, the first that answers.
+    """Return a client for the node at "host:port". Given a comma-separated list, it uses the first node that responds.
 
-    `address` may also be a `postgresql://` URL or a libpq connection string, which the other arguments override.
-    The connection is made by the first call. `user`: by default shardforge. `tls`: True, or the file of the authorities
-    to trust. `database`: by default the one that has the user's name. Raises DatabaseError.
+    `address` can also be a `postgresql://` URL or a libpq connection string, which the other arguments override. The
+    client connects on its first call. `user` defaults to shardforge, and `database` defaults to the user's name. `tls`
+    is True to trust the system's certificate authorities, or the path of a CA file. Raises DatabaseError.
     """
     return Client(target_of(address, user, password, database, tls))
 
@@ -72,15 +73,15 @@ def connect_async(
     database: str = "",
     tls: bool | str | Path = False,
 ) -> AsyncClient:
-    """As `connect`, for asyncio; to be called in a running event loop."""
+    """Like `connect`, but for asyncio. Call it from a running event loop."""
     return AsyncClient(target_of(address, user, password, database, tls))
 
 
 class Client:
-    """A client; it may be used by several threads. `timeout` is in seconds; None waits as long as the server does."""
+    """A thread-safe, synchronous client. Each `timeout` is in seconds, and None sets no client-side limit."""
 
     def __init__(self, target: Target) -> None:
-        self._async = AsyncClient(target)  # it runs the operations of many calls
+        self._async = AsyncClient(target)  # runs the multi-call operations, such as backups
         self._pool, self._channels = self._async._pool, self._async._channels
 
     def _in_turn[T](self, flow: Flow[T], deadline: float | None) -> T:
@@ -107,13 +108,13 @@ class Client:
         return self._in_turn(self._pool.call(partial(execute, sql, parameters), settings or {}, deadline), deadline)
 
     def query(self, sql: str, parameters: Sequence[object] = (), *, settings: Mapping[str, str] | None = None) -> Query:
-        """A query whose result comes as columns, of any size: `.arrow()`, `.df()` and `.pl()` run it."""
+        """Return a query whose result, of any size, is fetched in columnar form by `.arrow()`, `.df()` or `.pl()`."""
         return Query(partial(self._call_sql, settings), sql, parameters)
 
     def load(self, table: str, frame: Any, *, settings: Mapping[str, str] | None = None) -> int:
-        """Add the rows of a table of pyarrow, or a frame of pandas or polars, to a table; how many there were.
+        """Append the rows of a pyarrow table, or a pandas or polars DataFrame, to a table. Returns the row count.
 
-        Columns are matched by name. All rows are there afterwards, or none. Raises DatabaseError.
+        Columns are matched by name. The load is atomic. Raises DatabaseError.
         """
         return load(partial(self._call_sql, settings), table, frame)
 
@@ -128,25 +129,25 @@ class Client:
         timeout: float | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
-        """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
+        """Run statements in one transaction, retrying up to `retries` times after a conflict. Raises DatabaseError."""
         deadline = deadline_in(timeout)
         flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
         return self._in_turn(flow, deadline)
 
     def status(self, *, timeout: float | None = None) -> dict[str, Any]:
-        """The status document of the cluster. Raises DatabaseError."""
+        """Return the cluster's status document. Raises DatabaseError."""
         return dict(json.loads(self._call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout).json))
 
     def metrics(self, *, timeout: float | None = None) -> str:
-        """The node's metrics as Prometheus reads them. Raises DatabaseError."""
+        """Return the node's metrics in the Prometheus text format. Raises DatabaseError."""
         return str(self._call("GetMetrics", pb.GetMetricsRequest(), timeout).text)
 
     def leave(self, node: int | str, *, timeout: float | None = None) -> None:
-        """Have a node drained and leave; it has left when `status` has it no more. Raises DatabaseError."""
+        """Start to drain and remove a node. It has left once `status` no longer lists it. Raises DatabaseError."""
         self._call("LeaveCluster", _leave_request(node), timeout)
 
     def operate(self, method: str, body: bytes, *, timeout: float | None = None) -> bytes:
-        """Carry a request of the command line. Raises DatabaseError."""
+        """Send a request on behalf of the CLI. Raises DatabaseError."""
         return bytes(self._call("Operate", pb.OperateRequest(method=method, body=body), timeout).body)
 
     def backup(
@@ -157,15 +158,15 @@ class Client:
         full: bool = False,
         take_over: bool = False,
     ) -> Backup:
-        """Back the cluster up to a folder or an object store, as this process sees it. For superusers.
+        """Back up the cluster to a directory or object store that this process can reach. Requires a superuser.
 
-        The next one to the same place carries what has changed, unless `full`. A place with the backups of another
-        cluster is refused with 55000, unless this one is to `take_over`. Raises DatabaseError.
+        Later backups to the same destination are incremental, unless `full` is set. A destination that holds another
+        cluster's backups is refused with 55000, unless `take_over` is set. Raises DatabaseError.
         """
         return _awaited(self._async.backup(destination, key_file=key_file, full=full, take_over=take_over))
 
     def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
-        """The backups at a place, in order. Raises DatabaseError."""
+        """List the backups at a destination, in order. Raises DatabaseError."""
         return _awaited(self._async.backups(destination, key_file=key_file))
 
     def restore(
@@ -179,10 +180,10 @@ class Client:
         key_file: str | Path | None = None,
         accept: Sequence[str] = (),
     ) -> Restored:
-        """Restore a backup into this cluster, by default its last moment. For superusers.
+        """Restore a backup into this cluster, as of the time `to` or else the latest. Requires a superuser.
 
-        `database`: only that one; `table`: only that one in it; `name`: its new name; `accept`: as `--accept`.
-        Raises DatabaseError.
+        `database` restores only that database, and `table` only that table in it. `name` restores it under a new name.
+        `accept` lists the kinds of loss to accept, like `--accept`. Raises DatabaseError.
         """
         restore = partial(self._async.restore, to=to, database=database, table=table, name=name, accept=accept)
         return _awaited(restore(destination, key_file=key_file))
@@ -191,7 +192,7 @@ class Client:
         return run(self._channels.call(method, request, deadline_in(timeout)))
 
     def close(self) -> None:
-        """End the connections."""
+        """Close the connections."""
         self._pool.close()
         self._channels.close()
 
@@ -244,21 +245,21 @@ class AsyncClient:
         timeout: float | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
-        """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
+        """Run statements in one transaction, retrying up to `retries` times after a conflict. Raises DatabaseError."""
         deadline = deadline_in(timeout)
         flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
         return await self._in_turn(flow, deadline)
 
     async def status(self, *, timeout: float | None = None) -> dict[str, Any]:
-        """The status document of the cluster. Raises DatabaseError."""
+        """Return the cluster's status document. Raises DatabaseError."""
         return dict(json.loads((await self.call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout)).json))
 
     async def metrics(self, *, timeout: float | None = None) -> str:
-        """The node's metrics as Prometheus reads them. Raises DatabaseError."""
+        """Return the node's metrics in the Prometheus text format. Raises DatabaseError."""
         return str((await self.call("GetMetrics", pb.GetMetricsRequest(), timeout)).text)
 
     async def leave(self, node: int | str, *, timeout: float | None = None) -> None:
-        """Have a node drained and leave; it has left when `status` has it no more. Raises DatabaseError."""
+        """Start to drain and remove a node. It has left once `status` no longer lists it. Raises DatabaseError."""
         await self.call("LeaveCluster", _leave_request(node), timeout)
 
     async def backup(
@@ -269,7 +270,7 @@ class AsyncClient:
         full: bool = False,
         take_over: bool = False,
     ) -> Backup:
-        """Back the cluster up to a folder or an object store, as `Client.backup` does. For superusers."""
+        """Back up the cluster to a directory or object store, like `Client.backup`. Requires a superuser."""
         from shardforge.backup.creation import create  # loads libraries that few programs need
         from shardforge.client.backups import RemoteCluster, archive_at
 
@@ -277,7 +278,7 @@ class AsyncClient:
         return await create(RemoteCluster(self.call), archive, full=full, take_over=take_over)
 
     async def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
-        """List the backups at a place in order, as `Client.backups` does."""
+        """List the backups at a destination in order, like `Client.backups`."""
         from shardforge.client.backups import archive_at
 
         return await (await archive_at(destination, key_file)).backups()
@@ -293,7 +294,7 @@ class AsyncClient:
         key_file: str | Path | None = None,
         accept: Sequence[str] = (),
     ) -> Restored:
-        """Restore a backup into this cluster, as `Client.restore` does. For superusers."""
+        """Restore a backup into this cluster, like `Client.restore`. Requires a superuser."""
         from shardforge.backup.plan import Selection
         from shardforge.backup.recovery import restore
         from shardforge.backup.state import moment_of
@@ -304,11 +305,11 @@ class AsyncClient:
         return await restore(RemoteCluster(self.call), archive, moment, within_us, wanted, accept=accept)
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
-        """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
+        """Call a method of proto/database.proto, and return its response. Raises DatabaseError."""
         return await run_async(self._channels.call(method, request, deadline_in(timeout)))
 
     async def close(self) -> None:
-        """End the connections."""
+        """Close the connections."""
         self._pool.close()
         self._channels.close()
 
@@ -320,7 +321,7 @@ class AsyncClient:
 
 
 def _awaited[T](work: Coroutine[Any, Any, T]) -> T:
-    """Run an operation of many calls on its own thread, because the caller's may have an event loop."""
+    """Run a multi-call operation on its own thread, because the caller's thread may already have an event loop."""
     with ThreadPoolExecutor(1, "shardforge-client") as thread:
         return thread.submit(asyncio.run, work).result()
 

@@ -1,6 +1,6 @@
-"""The server that an address, a URL or a libpq connection string names.
+"""Parses an address, a URL or a libpq connection string into a connection target.
 
-Invariant: no error repeats the text, which may hold a password.
+Invariant: no error message includes the input, which may contain a password.
 Source: PostgreSQL 15, section 34.1 (connection strings and their keywords).
 """
 
@@ -17,28 +17,28 @@ from shardforge.errors import QueryError, unsupported
 
 DEFAULT_USER: Final = "shardforge"
 OWN_SECRETS: Final[dict[str, str]] = {}
-"""The secrets of the test clusters that run in this process, by the addresses of their nodes."""
+"""The secrets of the test clusters that run in this process, keyed by node address."""
 _URL: Final = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 """SQLAlchemy's URLs name a driver after the plus sign."""
 _KEYWORD: Final = re.compile(r"\s*\w+\s*=")
 _GRPC_NAME: Final = re.compile(r"dns://[0-9.:]*/[\w.-]+:[0-9]{1,5}")
-"""gRPC's form of a name, perhaps with the DNS server to ask. libpq can only ask the system's."""
+"""gRPC's name syntax, which can specify a DNS server. libpq can use only the system resolver."""
 _FORMS: Final = 'Write "host:5432", "postgresql://user@host:5432/database" or "host=... port=... dbname=...".'
 _APPLIED: Final = frozenset("host hostaddr port user password dbname sslmode sslrootcert sslcert sslkey".split())
 _IGNORED: Final = frozenset(
     "application_name fallback_application_name client_encoding connect_timeout keepalives keepalives_count"
     " keepalives_idle keepalives_interval load_balance_hosts target_session_attrs tcp_user_timeout".split()
 )
-"""They change neither the data that a call reaches nor its protection. Any node takes reads and writes."""
+"""Options that affect neither which data a call reaches nor its security. Any node accepts reads and writes."""
 
 
 def is_connection_string(text: str) -> bool:
-    """Whether a text has the form of PostgreSQL's URLs, or of libpq's keywords and values."""
+    """Whether `text` looks like a PostgreSQL URL or a libpq keyword/value string."""
     return bool(_URL.match(text) or _KEYWORD.match(text))
 
 
 def target_of(address: str, user: str, password: str | None, database: str, tls: bool | str | Path) -> Target:
-    """The target of `connect`, whose other arguments override a connection string. Raises QueryError 22023, 0A000."""
+    """Build the target for `connect`. The other arguments override a connection string. Raises 22023, 0A000."""
     if not is_connection_string(address):
         addresses = address if _GRPC_NAME.fullmatch(address) else _checked(address)
         return Target(addresses, *_login(user or DEFAULT_USER, password, addresses), database, tls)
@@ -55,7 +55,11 @@ def target_of(address: str, user: str, password: str | None, database: str, tls:
 
 
 def _login(user: str, password: str | None, addresses: str) -> tuple[str, str | None]:
-    """The role and its password: the given one, else the user name's secret, else that of all addresses' cluster."""
+    """Return the role and its password.
+
+    The password is the given one, or else the secret in the user name, or else the secret of the test cluster that all
+    the addresses belong to.
+    """
     role, in_name = split_user(user)
     if password is not None:
         return role, password
@@ -73,7 +77,7 @@ def _checked(addresses: str) -> str:
             return found
     except ValueError:
         pass
-    raise _invalid("invalid address of a server")
+    raise _invalid("invalid server address")
 
 
 def _options(text: str) -> dict[str, str]:
@@ -107,7 +111,7 @@ def _addresses(options: dict[str, str]) -> str:
 
 
 def _tls(options: dict[str, str]) -> bool | str:
-    """gRPC cannot negotiate TLS, and always verifies the certificate and its name."""
+    """Map sslmode to our `tls` argument. gRPC cannot negotiate TLS, and always verifies the certificate and name."""
     authorities = options.get("sslrootcert", "system")
     match options.get("sslmode", "prefer"):
         case "disable":

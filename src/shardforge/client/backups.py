@@ -1,4 +1,4 @@
-"""Backups and restores over the gRPC API: `backup.Cluster` on a client."""
+"""Implements `backup.Cluster` over the gRPC API, so that backups and restores can run on a client."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ from shardforge.txn.feeds.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 
 Call = Callable[[str, object, float | None], Awaitable[Any]]
-"""Makes a call of the API, given its name, its request and its timeout."""
+"""Calls an API method, given its name, request and timeout."""
 
 CALL_SECONDS = 60.0
 SLOW_BYTES_A_SECOND = 16_000
-"""A call gets the time in which its bytes arrive at this rate, on top of CALL_SECONDS."""
+"""A call's timeout is CALL_SECONDS plus the time to send its bytes at this rate."""
 SENT_BYTES = (16 << 20) - (64 << 10)
-"""The size of one part of a long list, just below the size limit of a request."""
+"""The size of one part of a long list, just below the request size limit."""
 
 
 class RemoteCluster:
-    """A cluster as backups see it, over a client's calls."""
+    """The cluster interface that backups need, implemented with a client's calls."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
 
     async def hold(self, name: str) -> Held:
-        """Have the node protect old versions from now on, under a name."""
+        """Create a named protected timestamp, which retains old row versions from now on."""
         answer = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
         last, full = Timestamp(answer.last), Timestamp(answer.last_full)
         timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in answer.timeline)
@@ -54,18 +54,18 @@ class RemoteCluster:
         since: Timestamp = NO_TIMESTAMP,
         must_exist: bool = False,
     ) -> None:
-        """Have the node renew the protection from `timestamp` on."""
+        """Renew the protected timestamp, at `timestamp`."""
         request = pb.KeepHistoryRequest(
             name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since, must_exist=must_exist
         )
         await self._call("KeepHistory", request, CALL_SECONDS)
 
     async def release(self, name: str) -> None:
-        """Have the node end the protection of that name."""
+        """Release the named protected timestamp."""
         await self._call("ReleaseHistory", pb.ReleaseHistoryRequest(name=name), CALL_SECONDS)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """Fetch the page of the wanted row versions that begins at `cursor`."""
+        """Fetch the page of requested row versions that starts at `cursor`."""
         request = pb.ReadHistoryRequest(after=wanted.after, since=wanted.since, until=wanted.until, cursor=cursor)
         request.takes_compressed = True
         answer = await self._call("ReadHistory", request, CALL_SECONDS)
@@ -75,14 +75,14 @@ class RemoteCluster:
             known = answer.page_bytes, answer.page_crc
             answer = await self._call("ReadHistory", request, CALL_SECONDS)
             if (answer.page_bytes, answer.page_crc) != known:
-                raise again("another node serves, which reads other pages")
+                raise again("the request reached another node, which returned a different page")
             parts.append(answer.versions)
             length += len(answer.versions)
         keys = answer.first_key, answer.last_key
         return Page(b"".join(parts), answer.count, *keys, answer.cursor, answer.passed, answer.compressed)
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """Send the backup's definitions, to begin the restore of that name or to go on with it."""
+        """Send the backup's catalog, to start or resume the named restore."""
         rows = msgpack.decode(catalog, type=list[tuple[bytes, bytes]])
         request = partial(
             pb.BeginRestoreRequest,
@@ -98,12 +98,12 @@ class RemoteCluster:
         return Landing(spans, answer.position, notices, dict(answer.losses))
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
-        """Send rows of a restore. With them, everything up to `position` has been sent."""
+        """Send rows of a restore. They complete the data up to `position`."""
         request = partial(pb.WriteRestoreRequest, name=name, position=position)
         return int((await self._send("WriteRestore", request, "rows", data)).rows)
 
     async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
-        """Send a list in as many parts as it takes, each in `field` of a request; returns the last answer."""
+        """Send a list in as many requests as needed, one part in the `field` of each. Returns the last response."""
         number, start = secrets.token_bytes(8), 0
         while True:
             part = data[start : start + SENT_BYTES]
@@ -115,15 +115,15 @@ class RemoteCluster:
             start += len(part)
 
     async def finish_restore(self, name: str) -> None:
-        """Have the node make all that was restored visible at once."""
+        """Make all restored data visible atomically."""
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name), CALL_SECONDS)
 
     async def cancel_restore(self, name: str) -> None:
-        """Have the node remove what was restored, unless the restore is finished."""
+        """Remove the restored data, unless the restore has finished."""
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name, cancel=True), CALL_SECONDS)
 
 
 async def archive_at(destination: str | Path, key_file: str | Path | None, *, create: bool = False) -> Archive:
-    """The backups in a folder or an object store."""
+    """Open the backup archive in a directory or an object store."""
     key = None if key_file is None else Path(key_file)
     return await Archive.open(StoredPlace(str(destination), create=create), key, create=create)

@@ -1,8 +1,10 @@
-"""Calls over gRPC: their channels, logins and failover, and errors as exceptions of `shardforge.errors`.
+"""Makes gRPC calls: manages channels, logins and failover, and converts errors to `shardforge.errors`.
 
-A password is proved by SCRAM, and calls carry the token that it earns. A token is renewed when the node refuses it.
-Invariants: an error says that nothing was done (08001, or what the server says), or that nobody knows (08007, 40003).
-A role's password itself is sent only over TLS, which has verified the server.
+The client authenticates with SCRAM and receives a token, which later calls carry. It logs in again when the node
+rejects the token.
+
+Invariants: an error means either that the call had no effect (08001, or the server's own error) or that its outcome is
+unknown (08007, 40003). A role's cleartext password is sent only over TLS, to a verified server.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from shardforge.v1.details import CHALLENGE, DETAILS, error_of
 Metadata = tuple[tuple[str, str], ...]
 
 RENEWALS_MAX: Final = 3
-"""For one call. A second one is needed only if the connection breaks right after a login."""
+"""Maximum token renewals per call. A second one is needed only if the connection breaks right after a login."""
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
 OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -42,17 +44,18 @@ OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_reconnect_backoff_ms", 2000),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.enable_http_proxy", 0),  # else https_proxy would get all calls, even those for loopback
-    ("grpc.use_local_subchannel_pool", 1),  # else all clients of a process share one connection, and its limit of calls
+    ("grpc.enable_http_proxy", 0),  # otherwise https_proxy would get all calls, even to loopback
+    # Otherwise all clients in a process would share one connection and its limit on concurrent calls.
+    ("grpc.use_local_subchannel_pool", 1),
 )
 _CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
-"""After so long, a silent machine is passed over for the next one."""
+"""The timeout after which an unresponsive machine is skipped for the next one."""
 _NEVER_SENT: Final = ("failed to connect", "DNS resolution failed", "errors resolving", "no children")
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where to connect, and as whom. `tls`: True trusts the system's authorities, a path those of the file."""
+    """Where to connect, and as which user. `tls` is True to trust the system's CAs, or the path of a CA file."""
 
     address: str
     user: str
@@ -60,13 +63,13 @@ class Target:
     database: str
     tls: bool | str | Path
     certificate: tuple[Path, Path] | None = None
-    """The user's, and its key."""
+    """The user's certificate and its private key."""
 
     @property
     def grpc_target(self) -> str:
-        """The address as gRPC wants it; of several, separated by commas, the first that answers is taken.
+        """The address in gRPC's syntax. Given a comma-separated list, gRPC uses the first address that responds.
 
-        Raises NetworkError 08001 for several that are not all numbers of one version of IP.
+        Raises NetworkError 08001 unless a list consists of numeric addresses of a single IP version.
         """
         if "," not in self.address:
             return self.address
@@ -74,7 +77,7 @@ class Target:
             hosts = [split_address(one.strip())[0] for one in self.address.split(",")]
             (version,) = {ip_address(host).version for host in hosts}
         except ValueError:
-            raise NetworkError(f'"{self.address}" are not several addresses like 10.0.0.1:5432', "08001") from None
+            raise NetworkError(f'"{self.address}" is not a list of addresses like 10.0.0.1:5432', "08001") from None
         return f"ipv{version}:{self.address.replace(' ', '')}"
 
     @property
@@ -84,17 +87,17 @@ class Target:
 
     @property
     def accepts_trust(self) -> bool:
-        """Whether a server need not prove that it knows the password, because it cannot be a false one."""
+        """Whether the server is known to be authentic, and so need not prove that it knows the password."""
         return self.tls is not False or self.is_loopback
 
     @property
     def sends_secret(self) -> bool:
-        """Whether the password is the secret of an embedded node or a test cluster, which asks for it in clear."""
+        """Whether the password is the secret of an embedded node or test cluster, which expects it in cleartext."""
         return is_private_secret(self.password or "") and self.is_loopback
 
 
 class Channels:
-    """The channels of one client, which its first call makes. Any thread may use them."""
+    """The channels of one client, created on its first call. Thread-safe."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -103,7 +106,7 @@ class Channels:
         self._is_closed = False
 
     def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
-        """Make a call at the first node that it reaches. One that it does not reach moves to the end of the list."""
+        """Send a call to the first reachable node. An unreachable node moves to the end of the list."""
         *others, last = self._open()
         for route in others:
             try:
@@ -115,7 +118,7 @@ class Channels:
         return (yield from last.call(method, request, deadline))
 
     def _open(self) -> list[_Route]:
-        """A channel expects one name in all certificates, so under TLS each address has its own."""
+        """Return the routes. A channel verifies a single host name, so with TLS each address needs its own."""
         target = self._target
         with self._lock:
             if self._is_closed:
@@ -127,7 +130,7 @@ class Channels:
             return self._routes
 
     def close(self) -> None:
-        """End all connections. Calls that are under way fail."""
+        """Close all connections. Calls in progress fail."""
         with self._lock:
             self._is_closed = True
         for route in self._routes:
@@ -150,12 +153,12 @@ class _Route:
         self._without_login: Metadata = ()
         if target.sends_secret:
             self._without_login = _basic(f"{target.user}:{target.password}")
-        elif not target.password:  # as for libpq, an empty one is none
+        elif not target.password:  # as in libpq, an empty password means no password
             self._without_login = _basic(target.user)
         self._metadata = self._without_login
 
     def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
-        """Make a call, with the logins that it needs. A call that is refused for its token has done nothing."""
+        """Make a call, logging in as needed. A call whose token is rejected had no effect, so it is retried."""
         renewals = 0
         while True:
             metadata = self._metadata
@@ -192,13 +195,13 @@ class _Route:
 
 
 def _for_release_0_6(target: Target, method: str) -> Metadata:
-    """The credentials for a node that has no LogIn, during an upgrade. Raises NetworkError 28000."""
+    """Return the credentials for a 0.6.0 node, which has no LogIn method. Raises NetworkError 28000."""
     if target.tls is not False:
         return _basic(f"{target.user}:{target.password}")
-    if method in ("GetClusterStatus", "GetMetrics"):  # it answers these for anybody
+    if method in ("GetClusterStatus", "GetMetrics"):  # these need no authentication in 0.6.0
         return _basic(target.user)
     hint = "Use TLS, a node that has been upgraded to 0.7.0, or the client or command of the node's release."
-    raise NetworkError("the server takes the password only in clear", "28000", hint=hint)
+    raise NetworkError("the server accepts only cleartext passwords", "28000", hint=hint)
 
 
 def _basic(credentials: str) -> Metadata:
@@ -206,7 +209,7 @@ def _basic(credentials: str) -> Metadata:
 
 
 def _answer(method: Any, request: object, deadline: float | None, metadata: Metadata = ()) -> Flow[Any]:
-    """The answer to one RPC, which is cancelled if the flow is closed. Raises grpc.RpcError."""
+    """Make one RPC and return its response. Closing the flow cancels the RPC. Raises grpc.RpcError."""
     try:
         call = method.future(request, timeout=seconds_until(deadline), metadata=metadata)
     except ValueError:  # another thread or task has closed the channel
@@ -222,27 +225,29 @@ def _answer(method: Any, request: object, deadline: float | None, metadata: Meta
 
 
 def closed() -> NetworkError:
-    """The error of a call after `close`."""
+    """Return the error for a call made after `close`."""
     return NetworkError("the client is closed", "08003")
 
 
 def not_connected(reason: str) -> NetworkError:
-    """The error of a call that has not reached a node."""
-    return NetworkError(f"could not connect: {reason}", "08001", hint="Check the address, and that the node runs.")
+    """Return the error for a call that did not reach a node."""
+    return NetworkError(
+        f"could not connect: {reason}", "08001", hint="Check the address, and that the node is running."
+    )
 
 
 def unanswered(reason: str) -> NetworkError:
-    """The error of a call that was sent, and may have been carried out."""
-    hint = "Check whether the statement's effects are there before repeating it, or use a commit key."
-    return NetworkError(f"no answer came: {reason}", "08007", hint=hint)
+    """Return the error for a call that was sent, and may or may not have been executed."""
+    hint = "Check whether the statement took effect before retrying it, or use a commit key."
+    return NetworkError(f"no response received: {reason}", "08007", hint=hint)
 
 
 def failure_of(error: grpc.RpcError, *, is_login: bool) -> DatabaseError:
-    """The exception for an RPC that has failed. After a failed login, the call itself has not been sent."""
+    """Convert a failed RPC to an exception. If the login failed, the call itself was never sent."""
     code, details = error.code(), error.details() or ""
     if (ours := dict(error.trailing_metadata() or ()).get(DETAILS)) and (found := error_of(ours)):
         return found
-    # An overloaded grpcio cancels calls by itself. A statement that the node has cancelled comes with details.
+    # An overloaded grpcio cancels calls on its own. A cancellation by the node has details, and is handled above.
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED):
         is_unsent = is_login or (code is grpc.StatusCode.UNAVAILABLE and details.startswith(_NEVER_SENT))
         return not_connected(details) if is_unsent else unanswered(details)

@@ -1,6 +1,6 @@
-"""Runs a flow, blocking or under asyncio. A flow is a generator that yields what it waits for.
+"""Runs a *flow*, either synchronously or under asyncio. A flow is a generator that yields whatever it must wait for.
 
-So both clients share all their logic, and each call can have a deadline, which psycopg's cursors do not offer.
+This lets both clients share all their logic, and lets each call have a deadline, which psycopg's cursors lack.
 """
 
 from __future__ import annotations
@@ -16,34 +16,37 @@ from typing import Any
 from shardforge.unpatched import perf_counter, sleep
 
 type Wait = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
-"""The arguments of `is_ready`, seconds, a future, or a function that may block. The flow is sent the result."""
+"""What a flow yields: `is_ready` arguments, seconds to sleep, a future, or a blocking function.
+
+It is sent the result.
+"""
 type Flow[T] = Generator[Wait, Any, T]
 
 
 def deadline_in(seconds: float | None) -> float | None:
-    """The time at which a timeout passes."""
+    """Convert a timeout to a deadline."""
     return None if seconds is None else perf_counter() + seconds
 
 
 def seconds_until(deadline: float | None) -> float | None:
-    """The time that is left, within what poll(2) takes."""
+    """Return the seconds until a deadline, capped at what poll(2) accepts."""
     return None if deadline is None else min(max(deadline - perf_counter(), 0.0), 2e6)
 
 
 def back_off(failures: int, seconds_max: float) -> Flow[None]:
-    """Pause for a random time, whose limit doubles with each failure."""
+    """Sleep for a random time whose upper bound doubles with each failure."""
     yield SystemRandom().uniform(0, max(min(2 ** min(failures, 20) / 1000, seconds_max), 0.0))
 
 
 def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
-    """Wait until a socket is readable, or also writable."""
+    """Wait until a socket is readable, or writable if `writes` is set. Returns False on timeout."""
     poll = select.poll()
     poll.register(socket, select.POLLIN | select.POLLOUT if writes else select.POLLIN)
     return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
 def run[T](flow: Flow[T]) -> T:
-    """The result of a flow."""
+    """Run a flow synchronously, and return its result."""
     answer: Any = None
     try:
         while True:
@@ -62,7 +65,7 @@ def run[T](flow: Flow[T]) -> T:
 
 
 async def run_async[T](flow: Flow[T]) -> T:
-    """The result of a flow. A cancellation closes it."""
+    """Run a flow under asyncio, and return its result. Cancellation closes the flow."""
     answer: Any = None
     try:
         while True:

@@ -1,6 +1,6 @@
-"""Results as columns: tables of pyarrow, frames of pandas and polars. And frames as rows of a table.
+"""Fetches query results as pyarrow tables or pandas and polars DataFrames, and loads such frames into tables.
 
-They travel as Arrow's bytes by COPY, on the client's connections. The libraries are loaded when they are first needed.
+The data is transferred in Arrow format with COPY, over the client's connections. The libraries are imported lazily.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ Call = Callable[[Callable[[Link], Flow[Any]]], Any]
 
 
 class Query:
-    """A query whose result comes as columns. It is run, and committed, each time that one of these is called."""
+    """A query with a columnar result. Each call of one of its methods runs and commits the query again."""
 
     def __init__(self, call: Call, text: str, parameters: Sequence[object]) -> None:
         command = f"{OWN}COPY (\n{_only_statement(text)}\n) TO STDOUT (FORMAT arrow)"
         self._run = partial(call, partial(_copy_out, command, tuple(parameters)))
 
     def arrow(self) -> pa.Table:
-        """The result as a table of pyarrow. Raises DatabaseError."""
+        """Return the result as a pyarrow table. Raises DatabaseError."""
         import pyarrow as pa
 
         found = pa.ipc.open_stream(self._run()).read_all()
@@ -48,7 +48,7 @@ class Query:
         return found
 
     def df(self) -> pd.DataFrame:
-        """The result as a frame of pandas. Integers and booleans with NULLs stay what they are."""
+        """Return the result as a pandas DataFrame. Integer and boolean columns with NULLs keep their types."""
         import pandas as pd
         import pyarrow as pa
 
@@ -67,7 +67,7 @@ class Query:
         return frame
 
     def pl(self) -> pl.DataFrame:
-        """The result as a frame of polars, which has no type for uuid and json: they are text."""
+        """Return the result as a polars DataFrame. Polars has no uuid or json type, so those columns become text."""
         import polars as pl
         import pyarrow as pa
 
@@ -82,11 +82,12 @@ class Query:
 
 
 def load(call: Call, table: str, frame: Any) -> int:
-    """Add the rows of a frame to a table, all or none; how many there were. Raises DatabaseError."""
+    """Append the rows of a frame to a table atomically, and return the row count. Raises DatabaseError."""
     import pyarrow as pa
 
     data = frame if isinstance(frame, pa.Table) else pa.RecordBatchReader.from_stream(frame).read_all()
-    data = data.select([name for name in data.schema.names if not name.startswith("__index_level_")])  # pandas' own
+    # Pandas index columns.
+    data = data.select([name for name in data.schema.names if not name.startswith("__index_level_")])
     place, names = sql.Identifier(*table.split(".")), sql.SQL(", ").join(map(sql.Identifier, data.schema.names))
     command = f"{OWN}COPY {place.as_string()} ({names.as_string()}) FROM STDIN (FORMAT arrow)"
     return int(call(partial(_copy_in, command, data)))
@@ -125,7 +126,7 @@ def _stream_of(data: pa.Table) -> Iterator[bytes]:
     sink = io.BytesIO()
     with pa.ipc.new_stream(sink, data.schema) as stream:
         for batch in data.to_batches():
-            for part in bounded(batch):  # the server decodes a record batch whole
+            for part in bounded(batch):  # the server decodes each record batch in one piece
                 stream.write_batch(part)
                 yield sink.getvalue()
                 sink.truncate(sink.seek(0))
@@ -133,18 +134,18 @@ def _stream_of(data: pa.Table) -> Iterator[bytes]:
 
 
 def _only_statement(text: str) -> str:
-    """A query without its semicolon."""
+    """Check that `text` is a single statement, and return it without its semicolon."""
     if ";" not in text:
         return text
     from shardforge.sql.parse import parse
 
     if len(statements := parse(text)) != 1:
-        raise QueryError("a query is one statement", "42601")
+        raise QueryError("a query must be a single statement", "42601")
     return statements[0].text
 
 
 def _decimals(texts: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Numbers of any length as decimals with as many digits as they need; unchanged where those are too many."""
+    """Convert numeric strings to decimals with the scale that they need. Return them unchanged if they do not fit."""
     import pyarrow as pa
     import pyarrow.compute as pc
 
@@ -153,6 +154,6 @@ def _decimals(texts: pa.ChunkedArray) -> pa.ChunkedArray:
     scale = pc.max(behind).as_py() or 0
     if scale > NUMERIC_DIGITS_MAX:
         return texts
-    # pyarrow's cast would wrap a longer number around. NaN and infinity do not match either.
+    # pyarrow's cast would silently overflow on a longer number. NaN and infinity also fail to match.
     fits = pc.match_substring_regex(texts, rf"^-?0?[0-9]{{0,{NUMERIC_DIGITS_MAX - scale}}}(\.[0-9]+)?$")
     return texts if pc.all(fits).as_py() is False else texts.cast(pa.decimal128(NUMERIC_DIGITS_MAX, scale))

@@ -1,7 +1,9 @@
-"""The PostgreSQL connections that a client keeps, and failover among its addresses.
+"""The client's pool of PostgreSQL connections, with failover between its addresses.
 
-The node reports whether a session is still as its login has left it (`server/pgwire/kept.py`). Only such a one is kept.
-Invariant: a call goes to another connection only if nothing of it has run. Otherwise a lost connection is 08007.
+The node reports whether a session is still in the state that it had at login (`server/pgwire/kept.py`). Only such
+sessions are returned to the pool.
+
+Invariant: a call is retried on another connection only if none of it has run. Otherwise a lost connection raises 08007.
 """
 
 from __future__ import annotations
@@ -33,24 +35,24 @@ from shardforge.rpc.refusals import decode_error
 from shardforge.unpatched import Socket, perf_counter
 
 CALLS_MAX: Final = 32
-"""How many calls of a client run at once, and how many idle connections it keeps."""
+"""The maximum number of concurrent calls per client, and of idle connections in its pool."""
 LOGINS_MAX: Final = 3
-"""How often a call logs in again because the node has ended a new session before it."""
+"""How many times a call logs in again when the node closes a new session before the call has run."""
 SILENCE_SECONDS: Final = 2.0
-"""After so long, a silent machine is passed over."""
+"""The timeout after which an unresponsive machine is skipped."""
 LOGIN_SECONDS: Final = 60.0
-"""The time that a silent machine gets when no other one serves."""
+"""The login timeout for an unresponsive machine when no other machine is available."""
 PAUSE_SECONDS_MAX: Final = 1.0
-"""Between the logins of a call that meets a connection limit."""
+"""The maximum backoff between login attempts at a connection limit."""
 IDLE_SECONDS: Final = 1.0
-"""A connection that was idle for longer is tested first. Its machine may have vanished without closing it."""
+"""A connection that has been idle for longer is tested before use, since its peer may have died without closing it."""
 _FIELDS: Final = {"detail": "D", "hint": "H", "context": "W", "schema": "s", "table": "t", "column": "c"}
 _FIELDS.update(datatype="d", constraint="n")
 _COPYING: Final = (pq.ExecStatus.COPY_IN, pq.ExecStatus.COPY_OUT)
 
 
 class Link:
-    """One connection, and what its present call has received."""
+    """One connection, and the state of its current call."""
 
     def __init__(self, connection: PGconn, options: str) -> None:
         self.connection = connection
@@ -59,15 +61,15 @@ class Link:
         self.deadline: float | None = None
         self.idle_since = 0.0
         self.is_unsent = False
-        """Whether the node has refused the call, or ended the session, before anything of the call had run."""
+        """Whether the node refused the call, or closed the session, before any of the call had run."""
         self.notices: list[tuple[str, str]] = []
-        """The SQLSTATE and the text of each."""
+        """The SQLSTATE and text of each notice."""
         connection.notice_handler = partial(_note, self.notices)
 
     def wait(self, *, writes: bool = False) -> Flow[None]:
-        """Wait for the socket, and take in what has come. Raises psycopg.OperationalError."""
+        """Wait for the socket, and consume the available input. Raises psycopg.OperationalError."""
         if not (yield self.connection.socket, writes, seconds_until(self.deadline)):
-            raise psycopg.OperationalError("the timeout has passed")
+            raise psycopg.OperationalError("timed out")
         self.connection.consume_input()
 
     def flush(self) -> Flow[None]:
@@ -76,7 +78,7 @@ class Link:
             yield from self.wait(writes=True)
 
     def answers(self) -> Flow[list[PGresult]]:
-        """The results up to ReadyForQuery, or up to the start of a COPY. Raises the first error among them."""
+        """Read results up to ReadyForQuery or the start of a COPY. Raises the first error among them."""
         connection = self.connection
         results: list[PGresult] = []
         try:
@@ -92,7 +94,7 @@ class Link:
                 else:
                     results.append(result)
         except psycopg.OperationalError:
-            self._check(results)  # the node may have said why it closes the connection
+            self._check(results)  # the node may have sent an error before closing
             raise
         self._check(results)
         return results
@@ -109,7 +111,7 @@ class Link:
                 raise family(field("M"), field("C"), position=int(field("P") or 0), **more)
 
     def try_command(self, command: bytes) -> Flow[bool]:
-        """Run a command that belongs to no call, and return whether it has succeeded soon."""
+        """Run a housekeeping command with a short timeout, and return whether it succeeded."""
         self.deadline = _sooner(self.deadline, SILENCE_SECONDS)
         with suppress(psycopg.OperationalError, DatabaseError):
             self.connection.send_query(command)
@@ -118,9 +120,9 @@ class Link:
         return False
 
     def clean_up(self) -> Flow[bool]:
-        """Free what the call has left in the session, and return whether another call may use it."""
+        """Reset any session state that the call left behind, and return whether the connection can be reused."""
         connection, reusable = self.connection, kept.REUSABLE.encode()
-        if any(text.startswith("FATAL") for _, text in self.notices):  # the session has ended right after the call
+        if any(text.startswith("FATAL") for _, text in self.notices):  # the session ended right after the call
             return False
         if connection.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.INERROR):
             yield from self.try_command(b"ROLLBACK")
@@ -133,13 +135,13 @@ class Link:
         return is_idle and connection.parameter_status(reusable) == b"on"
 
     def hang_up(self) -> None:
-        """Make the node cancel the call. Closing the socket would not, while a forked process has a copy of it."""
+        """Shut the socket down, so that the node cancels the call. close() would not, if a fork holds a duplicate."""
         with suppress(OSError, psycopg.Error), Socket(fileno=os.dup(self.connection.socket)) as copy:
             copy.shutdown(socket.SHUT_RDWR)
 
 
 class Pool:
-    """The connections of one client. Any thread may use it. The client limits the number of its calls."""
+    """The thread-safe connection pool of one client. The client limits the number of concurrent calls."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -150,15 +152,15 @@ class Pool:
         _POOLS.add(self)
 
     def forget(self) -> None:
-        """Begin without connections, as after a fork. psycopg does not end those of another process."""
+        """Reset the pool to empty, as needed after a fork. psycopg does not close another process's connections."""
         self.threads = threading.Semaphore(CALLS_MAX)
-        """The blocking client's limit. A forked process lacks the threads that hold it."""
+        """The synchronous client's concurrency limit. Recreated after a fork, where its holders no longer exist."""
         self._lock = threading.Lock()
         self._idle: list[Link] = []
         self._busy: set[Link] = set()
 
     def call[T](self, work: Callable[[Link], Flow[T]], settings: Mapping[str, str], deadline: float | None) -> Flow[T]:
-        """Do work in a session with these settings. Closing its connection rolls it back. Raises DatabaseError."""
+        """Run `work` in a session with these settings. Closing the connection rolls it back. Raises DatabaseError."""
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
         logins_left = LOGINS_MAX
         while True:
@@ -186,7 +188,7 @@ class Pool:
                 self._give_back(link, is_reusable)
 
     def _get(self, options: str, deadline: float | None) -> Flow[Link]:
-        """An idle or a new connection. At a connection limit, it waits as long as other calls of this client run."""
+        """Return an idle or new connection. At a connection limit, retry while this client has other calls running."""
         refusals = 0
         while True:
             began = perf_counter()
@@ -201,7 +203,7 @@ class Pool:
                     raise
 
     def _take(self, options: str, deadline: float | None) -> Flow[Link | None]:
-        """The connection with these options that was used last, if it is alive."""
+        """Take the most recently used idle connection with these options, if it is still alive."""
         with self._lock:
             if self._is_closed:
                 raise closed()
@@ -211,7 +213,7 @@ class Pool:
             self._idle.remove(link)
         link.deadline, is_alive = deadline, False
         try:
-            if not is_ready(link.connection.socket, False, 0):  # an idle session hears only of its end
+            if not is_ready(link.connection.socket, False, 0):  # input on an idle session means that it has ended
                 is_alive = perf_counter() - link.idle_since < IDLE_SECONDS or (yield from link.try_command(b""))
         finally:
             if not is_alive:
@@ -232,7 +234,7 @@ class Pool:
                 self._idle.pop(0).connection.finish()
 
     def _open(self, options: str, deadline: float | None) -> Flow[Link]:
-        """Log in at the first address that serves. One that does not moves to the end of the list."""
+        """Log in at the first available address. An unavailable address moves to the end of the list."""
         first_seconds = SILENCE_SECONDS if len(self._addresses) > 1 else LOGIN_SECONDS
         attempts = [(address, first_seconds) for address in self._addresses]
         while True:
@@ -252,7 +254,7 @@ class Pool:
                 raise failure
 
     def close(self) -> None:
-        """End all connections. Calls that are under way fail."""
+        """Close all connections. Calls in progress fail."""
         with self._lock:
             self._is_closed = True
             while self._idle:
@@ -273,7 +275,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow[Link]:
-    connection: PGconn = yield partial(pq.PGconn.connect_start, _conninfo(target, address, options))  # asks DNS
+    connection: PGconn = yield partial(pq.PGconn.connect_start, _conninfo(target, address, options))  # blocks on DNS
     state = pq.PollingStatus.FAILED if connection.status == pq.ConnStatus.BAD else pq.PollingStatus.WRITING
     try:
         while state in (pq.PollingStatus.READING, pq.PollingStatus.WRITING):
@@ -282,7 +284,7 @@ def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow
             state = pq.PollingStatus(connection.connect_poll())
         if state == pq.PollingStatus.FAILED:
             raise _refusal(connection)
-        if connection.parameter_status(kept.REUSABLE.encode()) is None:  # it may have dropped the call's settings too
+        if connection.parameter_status(kept.REUSABLE.encode()) is None:  # it may also have dropped the call's settings
             hint = "Connect to a node of 0.7.0 or later, directly or through a TCP proxy, but not through a pooler."
             raise NetworkError(f"the server at {address} does not serve the Python API", "08004", hint=hint)
     except BaseException:
@@ -293,10 +295,10 @@ def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow
 
 
 def _conninfo(target: Target, address: str, options: str) -> bytes:
-    """A connection string that leaves nothing to the environment, or to files in the home directory."""
+    """Build a connection string that takes nothing from the environment or from files in the home directory."""
     address = address.removeprefix("dns:///")
-    if "/" in address or address.startswith("@"):  # libpq would take it for a socket's path
-        raise not_connected(f'the resolver of the system cannot look up "{address}"')
+    if "/" in address or address.startswith("@"):  # libpq would treat it as a Unix socket path
+        raise not_connected(f'the system resolver cannot look up "{address}"')
     host, port = split_address(address)
     keep = "on" if target.accepts_trust or not target.password else kept.PROVE
     missing = os.path.join(os.devnull, "none")  # noqa: PTH118
@@ -312,11 +314,11 @@ def _conninfo(target: Target, address: str, options: str) -> bytes:
     given |= {"keepalives_idle": "20", "keepalives_interval": "5", "keepalives_count": "2", "sslcertmode": "disable"}
     given |= {"gssencmode": "disable", "sslcrl": missing, "keepalives": "1", "tcp_user_timeout": "60000"}
     if target.tls is not False:
-        system = ssl.get_default_verify_paths().cafile or "system"  # the OpenSSL in psycopg's wheels has other paths
+        system = ssl.get_default_verify_paths().cafile or "system"  # the OpenSSL in psycopg's wheels uses other paths
         given |= {"sslmode": "verify-full", "sslrootcert": system if target.tls is True else str(target.tls)}
     if target.certificate is not None:
         given |= {"sslcertmode": "allow", "sslcert": str(target.certificate[0]), "sslkey": str(target.certificate[1])}
-    # libpq would send the password to any server that asks for it.
+    # By default, libpq sends the cleartext password to any server that requests it.
     methods = "!md5" if target.sends_secret else "!password,!md5"
     given["require_auth"] = "scram-sha-256" if keep == kept.PROVE else methods
     return encoded(make_conninfo(**given))
@@ -327,14 +329,16 @@ def _refusal(connection: PGconn) -> DatabaseError:
     if found := re.search(rf"{kept.LOGIN_MARK}((?:[0-9a-f]{{2}})+)", text):
         return decode_error(bytes.fromhex(found[1]))
     if connection.needs_password:
-        return NetworkError("password authentication failed: the server asks for one, and none was given", "28P01")
+        return NetworkError(
+            "password authentication failed: the server requires a password, and none was given", "28P01"
+        )
     if "authentication method requirement" in text or "server signature" in text:
         return NetworkError(f"the server has not proved that it knows the password: {text}", "28000")
     return not_connected(text)
 
 
 def encoded(text: str) -> bytes:
-    """A text for libpq, which would cut it at a zero. Raises QueryError 22021."""
+    """Encode a string for libpq, which would truncate it at a NUL. Raises QueryError 22021."""
     with suppress(UnicodeError):
         if "\0" not in text:
             return text.encode()

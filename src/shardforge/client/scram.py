@@ -1,6 +1,6 @@
-"""The client's side of SCRAM-SHA-256 (RFC 5802).
+"""The client side of SCRAM-SHA-256 (RFC 5802).
 
-It is our own because scramp refuses passwords that PostgreSQL accepts.
+We implement it ourselves because scramp rejects some passwords that PostgreSQL accepts.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.encoding.scram import keys_of
 from shardforge.errors import NetworkError
 
 ITERATIONS_MIN: Final = 4096
-"""With fewer, a false server could get a proof against which guesses are cheap."""
+"""With fewer iterations, a rogue server could obtain a proof that is cheap to brute-force."""
 ITERATIONS_MAX: Final = 10_000_000
 _HEADER: Final = b"n,,"
 _CHALLENGE: Final = re.compile(
@@ -24,7 +24,7 @@ _CHALLENGE: Final = re.compile(
 
 
 class Exchange:
-    """One proof of a password. As in libpq, its messages do not name the user."""
+    """One SCRAM exchange. As in libpq, its messages omit the user name."""
 
     def __init__(self, password: str) -> None:
         self._password = password
@@ -33,7 +33,7 @@ class Exchange:
         self.first = _HEADER + b"n=,r=" + self._nonce
 
     def final(self, challenge: bytes) -> bytes:
-        """The proof for the server's first message. This may block. Raises NetworkError 28000."""
+        """Return the client proof for the server's first message. This can block. Raises NetworkError 28000."""
         match = _CHALLENGE.fullmatch(challenge)
         if match is None or not match[1].startswith(self._nonce):
             raise _unproven("Its SCRAM challenge is invalid.")
@@ -51,7 +51,7 @@ class Exchange:
         return answer + b",p=" + b64encode(bytes(a ^ b for a, b in zip(keys.client, signature, strict=True)))
 
     def verify(self, server_final: bytes) -> None:
-        """Raise NetworkError 28000 unless the server has the password's verifier."""
+        """Raise NetworkError 28000 unless the server's signature proves that it has the password's verifier."""
         if self._server_final is None or not hmac.compare_digest(server_final, self._server_final):
             raise _unproven("Its SCRAM signature is wrong or missing.")
 

@@ -1,4 +1,4 @@
-"""The flows of `execute` and `transaction` on one connection, and their results."""
+"""Implements `execute` and `transaction` as flows (see `flows`), and defines their result types."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED, OWN, TYPE_M
 from shardforge.errors import DatabaseError, QueryError, Reaction
 
 Statement = str | tuple[str, Sequence[object]]
-"""The text, or the text and its parameters."""
+"""SQL text, or SQL text and its parameters."""
 
 RETRIES_MAX: Final = 100
 PAUSE_SECONDS_MAX: Final = 0.1
@@ -45,7 +45,11 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """A transaction's result. `committed_before`: one with its commit key had been committed, and it did nothing."""
+    """The result of a transaction.
+
+    If `committed_before` is true, a transaction with the same commit key had already committed, so this one had no
+    effect.
+    """
 
     results: list[Result]
     committed_before: bool
@@ -54,7 +58,7 @@ class TransactionResult:
 
 
 def send(link: Link, sql: str, parameters: Sequence[object] = ()) -> None:
-    """Queue a statement. It is not prepared by name: the node finds its plan by its text. Raises QueryError."""
+    """Queue a statement, unnamed, since the node caches plans by text. Raises QueryError."""
     if len(parameters) > PARAMETERS_MAX:
         raise QueryError(f"a statement can have at most {PARAMETERS_MAX} parameters", "54000")
     values, types, formats = zip(*map(link.values.parameter, parameters), strict=True) if parameters else ((), (), ())
@@ -78,7 +82,7 @@ def transaction(
     settings: Mapping[str, str],
     deadline: float | None,
 ) -> Flow[TransactionResult]:
-    """Run statements in one transaction, and again after a conflict."""
+    """Run statements in one transaction, retrying after a conflict."""
     if isolation not in (None, "read committed", "repeatable read", "serializable"):
         raise QueryError(f'there is no isolation level "{isolation}"', "22023")
     if not 0 <= retries <= RETRIES_MAX:
@@ -87,12 +91,12 @@ def transaction(
     if key:
         quoted = key.replace("\\", "\\\\").replace("'", "''")
         opening.append(f"SET LOCAL shardforge.commit_key = E'{quoted}'")
-    # The settings of the login decide whether a follower may answer.
+    # The session's login settings determine whether a follower can serve the transaction.
     if read_only:
         settings = {**settings, "default_transaction_read_only": "on"}
     elif key and _LEVEL in map(str.lower, settings):
         settings = {**settings, _LEVEL: "strong"}
-    statements, attempt = list(statements), 0  # a retry would find an iterator empty, and commit nothing
+    statements, attempt = list(statements), 0  # a retry would find an iterator exhausted, and commit nothing
     while True:
         try:
             return (yield from pool.call(partial(_attempt, opening, statements, attempt), settings, deadline))
@@ -100,12 +104,12 @@ def transaction(
             if attempt == retries or error.reaction is not Reaction.RETRY_TRANSACTION:
                 raise
         attempt += 1
-        # Without a pause, the loser of a conflict starts behind the winner's next transaction each time.
+        # Without a backoff, the loser of a conflict would always restart behind the winner's next transaction.
         yield from back_off(attempt, PAUSE_SECONDS_MAX)
 
 
 def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, link: Link) -> Flow[TransactionResult]:
-    """COMMIT has a round trip of its own, so that a call which is given up before then commits nothing."""
+    """Run one attempt. COMMIT is a separate round trip, so a call that is abandoned earlier commits nothing."""
     link.connection.enter_pipeline_mode()
     for statement in (*opening, *statements):
         send(link, *((statement, ()) if isinstance(statement, str) else statement))
@@ -113,12 +117,13 @@ def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, 
     results = []
     try:
         results = [_result(link, answer, []) for answer in (yield from link.answers())[len(opening) :]]
-        earlier = len(link.notices)  # a statement may raise any notice, or roll its key back
+        earlier = len(link.notices)  # a statement can raise any notice, or roll back the commit key
         send(link, f"{OWN}COMMIT")
         yield from link.answers()
         repeats = COMMITTED_BEFORE in dict(link.notices[earlier:])
     except QueryError as error:
-        # The node fails a repetition that it cannot run again, or whose rows would be taken for stored.
+        # The node fails a repeated transaction if it cannot run it again, or if the rows that it would return could be
+        # mistaken for stored ones.
         if error.sqlstate not in (COMMITTED_BEFORE, NEVER_STORED) or COMMITTED_BEFORE not in dict(link.notices):
             raise
         repeats = True

@@ -1,7 +1,7 @@
-"""Python's values on a connection: psycopg's adapters, with the exceptions that the API documents.
+"""Converts between Python and PostgreSQL values, using psycopg's adapters with the exceptions that the API documents.
 
-A `str`, `None` and a list take the type that the statement gives them. Intervals, and values that Python's types cannot
-hold, stay PostgreSQL's text.
+A `str`, `None` or list parameter gets its type from the statement. Intervals, and values that Python's types cannot
+represent, are returned as PostgreSQL's text.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ _UNREADABLE: Final = (psycopg.DataError, ValueError, OverflowError, RecursionErr
 
 class _Integer(Dumper):
     def dump(self, obj: int) -> bytes:
-        """psycopg writes a large one by `str`, which a subclass may override."""
+        """Format with %d. psycopg formats large integers with `str`, which a subclass can override."""
         return b"%d" % obj
 
 
 def _integer_type(value: int) -> int:
-    """The type that a literal would have. psycopg begins with smallint, on which arithmetic overflows."""
+    """Return the type that a literal would have. psycopg starts at smallint, where arithmetic overflows."""
     return _INTEGER if -(1 << 31) <= value < 1 << 31 else _BIGINT if -(1 << 63) <= value < 1 << 63 else _NUMERIC
 
 
@@ -42,13 +42,13 @@ class _Interval(Dumper):
     oid = _TYPES["interval"].oid
 
     def dump(self, obj: dt.timedelta) -> bytes:
-        """Under IntervalStyle=sql_standard, a leading minus would also apply to fields without a sign."""
+        """Sign every field: with IntervalStyle=sql_standard, a leading minus also applies to unsigned fields."""
         return b"%+d days %+d.%06d seconds" % (obj.days, obj.seconds, obj.microseconds)
 
 
 class _Hex(Dumper):
     def dump(self, obj: Buffer) -> bytes:
-        """For the elements of arrays. libpq's own escaping follows a setting of the process's last connection."""
+        """Hex-encode an array element. libpq's escaping depends on a setting of the process's latest connection."""
         return b"\\x" + obj.hex().encode()
 
 
@@ -81,7 +81,7 @@ _CAREFUL.register_loader("timestamptz", _or_text(lambda data: dt.datetime.fromis
 
 
 class Values:
-    """The conversions of one connection. The fast loaders are in C, but give UTC and fail on an infinite date."""
+    """The value conversions of one connection. The fast C loaders always return UTC, and fail on infinite dates."""
 
     def __init__(self, *, is_utc: bool) -> None:
         self._careful = Transformer(_context(_CAREFUL))
@@ -102,7 +102,7 @@ class Values:
         except (psycopg.DataError, ValueError) as error:
             raise QueryError(f"invalid parameter: {error}", "22021") from None
         except psycopg.ProgrammingError, TypeError:
-            hint = "Give it as text, with a cast in the statement: $1::type."
+            hint = "Pass it as text, with a cast in the statement: $1::type."
             message = f"this {type(value).__name__} cannot be a parameter"
             raise QueryError(message, "42804", hint=hint) from None
 
@@ -119,7 +119,7 @@ def _rows(transformer: abc.Transformer, result: PGresult) -> list[tuple[Any, ...
     try:
         return transformer.load_rows(0, result.ntuples, tuple)
     finally:
-        transformer.set_pgresult(None)  # an idle connection keeps no result
+        transformer.set_pgresult(None)  # an idle connection should not retain a result
 
 
 def _listed(items: Sequence[object]) -> list[object]:

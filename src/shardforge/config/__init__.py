@@ -1,8 +1,9 @@
-"""This package reads and checks the configuration, and gives it as one frozen `Config`.
+"""Loads and validates the configuration, and exposes it as one frozen `Config`.
 
-It has four sources, of which later ones win: defaults, `shardforge.toml`, environment (`SHARDFORGE_<SECTION>_<KEY>`),
-flags. An unknown section or key, or a bad value, is refused with where it stands, the value and what was expected;
-nothing is guessed. `live` holds the configuration of a running node, which SIGHUP and ALTER SYSTEM change.
+There are four sources, each overriding the previous ones: defaults, `shardforge.toml`, environment variables
+(`SHARDFORGE_<SECTION>_<KEY>`) and flags. An unknown section or key, or an invalid value, is an error that names the
+source, the value and what was expected. `live` holds the configuration of a running node, which SIGHUP and ALTER SYSTEM
+can change.
 """
 
 from shardforge.config.loading import ConfigError, load

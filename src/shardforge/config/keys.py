@@ -45,7 +45,10 @@ def key(default: Any, check: Check, doc: str, changes: str = RESTART) -> Any:
 
 
 def _bounded(kind: type[float], low: float, high: float) -> Callable[[Any], Any]:
-    """Python parses strings, because msgspec accepts only JSON's syntax and ALTER SYSTEM may have stored `.5`."""
+    """Return a parser for numbers in a range.
+
+    Strings are parsed by Python, because msgspec accepts only JSON syntax and ALTER SYSTEM may have stored `.5`.
+    """
     bounded = Annotated[kind, Meta(ge=low, le=high)]  # type: ignore[valid-type]
     return lambda value: convert(kind(value) if isinstance(value, str) else value, bounded)
 

@@ -1,6 +1,7 @@
-"""Opens the PostgreSQL connections of our commands and client, so that no server can ask for the password itself.
+"""Opens PostgreSQL connections for the CLI and the client, refusing cleartext password authentication.
 
-By default libpq sends it to any server that asks. Source: PostgreSQL 16, section 34.1.2 (require_auth).
+By default libpq sends the cleartext password to any server that requests it. Source: PostgreSQL 16, section 34.1.2
+(require_auth).
 """
 
 from __future__ import annotations
@@ -15,15 +16,16 @@ from shardforge.config.values import is_loopback
 
 
 def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psycopg.Connection[Any]:
-    """As `psycopg.connect`. A `require_auth` of the user's holds. Raises psycopg.Error.
+    """Like `psycopg.connect`. A `require_auth` set by the user takes precedence. Raises psycopg.Error.
 
-    `is_foreign`: the server is no node. It may use MD5, or LDAP over any TLS, as managed PostgreSQL services do.
+    `is_foreign` means that the server is not a ShardForge node. It is then allowed to use MD5, or LDAP over any TLS
+    mode, as managed PostgreSQL services do.
     """
     return psycopg.connect(dsn, **options | restriction(dsn, is_foreign=is_foreign, **options))
 
 
 def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]:
-    """The `require_auth` that `connect` adds, if any."""
+    """Return the `require_auth` option that `connect` adds, if any."""
     defaults = {one.keyword.decode(): one.val.decode() for one in psycopg.pq.Conninfo.get_defaults() if one.val}
     given = defaults | conninfo_to_dict(dsn) | {name: value for name, value in options.items() if value is not None}
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)

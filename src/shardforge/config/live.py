@@ -1,4 +1,4 @@
-"""The configuration of a running node: its own, as last read, under the settings of ALTER SYSTEM. PURE."""
+"""The configuration of a running node: its local settings, overridden by those of ALTER SYSTEM. PURE."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SYSTEM_KEYS: Final = frozenset(keys_changed_by(SYSTEM))
 
 
 class ClusterRole(StrEnum):
-    """What a cluster is to its clients. Only a primary takes their writes."""
+    """The role of a cluster. Only a primary accepts writes from clients."""
 
     PRIMARY = "primary"
     STANDBY = "standby"
@@ -24,15 +24,15 @@ class ClusterRole(StrEnum):
 
 
 class LiveConfig:
-    """`now` is replaced by each change, and listeners are told."""
+    """Holds the current configuration in `now`. Each change replaces `now` and notifies the listeners."""
 
     def __init__(self, config: Config) -> None:
         self.now = config
         self.changes = 0
         self.read_again: Callable[[], Awaitable[bool]] | None = None
-        """Does what SIGHUP does, and returns whether it succeeded. The node sets it when it starts."""
+        """Reloads the configuration as SIGHUP does, and returns whether that succeeded. Set by the node at startup."""
         self.altered: Mapping[str, str] = {}
-        """The settings of ALTER SYSTEM that count here: keys as "section.key", and defaults of sessions."""
+        """The ALTER SYSTEM settings that apply on this node: keys as "section.key", and session defaults."""
         self.role = ClusterRole.PRIMARY
         self.listeners: list[Callable[[], None]] = []
         self._own = config
@@ -40,22 +40,22 @@ class LiveConfig:
         self._version = 0
 
     def alter(self, version: int, settings: Mapping[str, str], role: ClusterRole = ClusterRole.PRIMARY) -> None:
-        """Take the settings of ALTER SYSTEM and the cluster's role, unless newer ones are known."""
+        """Apply the ALTER SYSTEM settings and the cluster's role, unless a newer version is already applied."""
         if version > self._version:
             self._version, self._system, self.role = version, settings, role
             self._renew()
 
     def reload(self, read: Config) -> None:
-        """Take from the node's own sources what may change while it runs."""
+        """Apply the reloadable keys of a freshly loaded local configuration."""
         self._own = reloaded(self._own, read)
         self._renew()
 
     def under(self, settings: Mapping[str, str]) -> Config:
-        """The node's configuration as it would be under these settings of ALTER SYSTEM."""
+        """Return the local configuration with these ALTER SYSTEM settings applied."""
         config = self._own
         for name, value in settings.items():
             if name in SYSTEM_KEYS:
-                with suppress(ConfigError):  # a newer version has accepted the value
+                with suppress(ConfigError):  # a newer release accepted the value
                     config = altered(config, name, value)
         return config
 
@@ -68,13 +68,13 @@ class LiveConfig:
 
 
 def altered(config: Config, name: str, value: str) -> Config:
-    """The configuration after ALTER SYSTEM SET of a key. Raises ConfigError."""
+    """Return the configuration after ALTER SYSTEM SET of one key. Raises ConfigError."""
     section, _, key = name.partition(".")
     return checked_together(with_value(config, "ALTER SYSTEM", section, key, value))
 
 
 def reloaded(config: Config, read: Config) -> Config:
-    """The configuration with the keys of another one that need no restart."""
+    """Return `config` with the keys that need no restart taken from `read`."""
     for name in keys_changed_by(RELOAD, SYSTEM):
         section, _, key = name.partition(".")
         config = replace(config, **{section: replace(getattr(config, section), **{key: value_of(read, name)})})
@@ -82,5 +82,5 @@ def reloaded(config: Config, read: Config) -> Config:
 
 
 def awaiting_restart(started: Config, read: Config) -> list[str]:
-    """The keys that have changed since the start, and count only from the next one."""
+    """Return the keys that have changed since startup but take effect only after a restart."""
     return [name for name in keys_changed_by(RESTART) if value_of(started, name) != value_of(read, name)]

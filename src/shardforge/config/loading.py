@@ -1,4 +1,4 @@
-"""Reads the configuration from its sources, and refuses what is unknown or wrong."""
+"""Loads the configuration from its sources, and rejects unknown keys and invalid values."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ CERTIFICATE_FILES: Final = {
     "tls_ca": "ca.crt",
     "tls_client_ca": "client-ca.crt",
 }
-"""The files in the folder `security.certs`, by the keys that they stand for."""
+"""The file in the `security.certs` directory that is the default for each key."""
 SECRET_FILES: Final = {"tls_certificate": "tls.crt", "tls_key": "tls.key"}
-"""The names in a Secret of Kubernetes, as cert-manager fills it."""
+"""The file names in a Kubernetes Secret written by cert-manager."""
 _OPTIONAL: Final = "OPTIONAL_"
-"""A release that lacks the key ignores a variable with this prefix. The Helm chart cannot know its image's release."""
+"""A variable with this prefix is ignored if its key is unknown. The Helm chart cannot know its image's release."""
 _NEVER_SHOWN: Final = (
     *("data_directory", "password", "destination", "key_file"),
     *("join", "bind_address", "advertise_address"),
 )
-"""A wrong value of these keys may be a secret."""
+"""Keys whose invalid values are left out of error messages, because they may contain a secret."""
 
 
 class ConfigError(QueryError):
-    """A configuration that cannot be used; `str` names the source, the key, the value and what was expected."""
+    """An invalid configuration. The message names the source, the key, the value and what was expected."""
 
     prefix = "Configuration error: "
     default_sqlstate = "F0000"
@@ -44,7 +44,7 @@ def load(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[tuple[str, str], Any] | None = None,
 ) -> Config:
-    """The configuration from all four sources. Raises ConfigError on the first thing that is wrong."""
+    """Load the configuration from all four sources. Raises ConfigError at the first error."""
     given: list[tuple[str, str, str, Any]] = []
     if file is not None:
         given += [(str(file), *key, value) for key, value in _read_file(file).items()]
@@ -68,10 +68,10 @@ def _is_key(section: str, name: str) -> bool:
 
 
 def _implied(security: SecurityConfig) -> dict[str, Any]:
-    """The defaults that other keys bring with them."""
+    """Return the defaults that other security keys imply."""
     found: dict[str, Any] = {}
     if security.password or security.password_file:
-        found["authentication"] = "scram-sha-256"  # also if a restore or a standby's primary removes the password
+        found["authentication"] = "scram-sha-256"  # even if a restore or a standby's primary removes the password
     if security.certs:
         found |= _certificate_files(Path(security.certs))
         found["tls_required"] = not security.mixed_tls
@@ -89,7 +89,7 @@ def _certificate_files(folder: Path) -> dict[str, str]:
 
 
 def first_password(security: SecurityConfig) -> str:
-    """The password for a superuser that has none, or "". Raises ConfigError."""
+    """Return the initial password for a superuser that has none, or "". Raises ConfigError."""
     if not security.password_file:
         return security.password
     setting = f"security.password_file = {security.password_file!r}"
@@ -112,7 +112,7 @@ def _read_file(file: Path) -> dict[tuple[str, str], Any]:
     values: dict[tuple[str, str], Any] = {}
     for section, table in document.items():
         if not isinstance(table, dict):
-            raise ConfigError(f'{file}: "{section}" stands outside a section; expected one of {_section_names()}')
+            raise ConfigError(f'{file}: "{section}" is outside any section; expected one of {_section_names()}')
         for name, value in table.items():
             values[section, name] = value
     return values
@@ -123,7 +123,7 @@ def _section_names() -> str:
 
 
 def with_value(config: Config, source: str, section: str, name: str, value: Any) -> Config:
-    """The configuration with one more value. Raises ConfigError."""
+    """Return the configuration with one key validated and set. Raises ConfigError."""
     part = getattr(config, section, None) if section in {f.name for f in fields(Config)} else None
     if part is None:
         raise ConfigError(f"{source}: unknown section [{section}]; expected one of {_section_names()}")
@@ -142,7 +142,7 @@ def with_value(config: Config, source: str, section: str, name: str, value: Any)
 
 
 def checked_together(config: Config) -> Config:
-    """The configuration, if its keys fit each other. Raises ConfigError."""
+    """Check the constraints between keys, and return the configuration. Raises ConfigError."""
     raft = config.raft
     if raft.heartbeat_interval_ms * 2 > raft.election_timeout_ms:
         raise ConfigError(

@@ -1,9 +1,9 @@
-"""Rules for logins, written as in pg_hba.conf. The first rule that fits a login decides. PURE.
+"""Parses and matches login rules in pg_hba.conf format. The first matching rule applies. PURE.
 
     # type   database  role       address      method
     hostssl  shop      app,+staff 10.0.0.0/8   scram-sha-256
 
-A semicolon ends a rule as a line's end does. Source: PostgreSQL 15, chapter 21.1.
+A semicolon ends a rule, like a newline. Source: PostgreSQL 15, chapter 21.1.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ REJECT: Final = "reject"
 PASSWORD: Final = "scram-sha-256"
 CERTIFICATE: Final = "cert"
 _METHODS: Final = {TRUST: TRUST, REJECT: REJECT, PASSWORD: PASSWORD, "md5": PASSWORD, CERTIFICATE: CERTIFICATE}
-"""As in PostgreSQL, md5 means SCRAM for a password that is stored for SCRAM, and all are."""
+"""As in PostgreSQL, md5 means SCRAM if the password is stored as a SCRAM verifier, which all of ours are."""
 TRUST_LOOPBACK: Final = "trust-loopback"
 AUTOMATIC: Final = "auto"
-"""The default of security.authentication: `PASSWORD` for a role that a password protects, else `TRUST_LOOPBACK`."""
+"""The default of security.authentication: `PASSWORD` for a password-protected role, otherwise `TRUST_LOOPBACK`."""
 AUTHENTICATIONS: Final = {
     TRUST_LOOPBACK: "host all all 127.0.0.0/8 trust; host all all ::1/128 trust; host all all all scram-sha-256",
     PASSWORD: "host all all all scram-sha-256",
     TRUST: "host all all all trust",
 }
-"""The rules that each other value of security.authentication stands for."""
+"""The equivalent rules for each of the other values of security.authentication."""
 _TYPES: Final = ("host", "hostssl", "hostnossl")
 _CLIENT_CERTIFICATES: Final = ("clientcert=verify-ca", "clientcert=verify-full")
 _TOKEN: Final = re.compile(r'#.*|;|(?:"[^"]*"|,\s*|[^\s";#,])+|"')
@@ -36,47 +36,47 @@ _NAME: Final = re.compile(r'(?:"[^"]*"|[^\s",])+')
 
 
 class RuleError(ValueError):
-    """A rule cannot be read."""
+    """A rule cannot be parsed."""
 
 
 class Rule(NamedTuple):
-    """One rule. A name in `databases` or `roles` keeps its quotes, which tell it from a keyword."""
+    """One login rule. Names in `databases` and `roles` keep their quotes, which distinguish them from keywords."""
 
     line: int
     type: str
     databases: tuple[str, ...]
     roles: tuple[str, ...]
     network: IPv4Network | IPv6Network | None
-    """None: all."""
+    """None matches every address."""
     method: str
     options: tuple[str, ...]
 
 
 class Login(NamedTuple):
-    """What rules ask about a login."""
+    """The attributes of a login that rules match on."""
 
     host: str
     tls: bool
     user: str
     groups: Collection[str]
-    """The role itself, and those that it is a member of."""
+    """The role itself and the roles that it is a member of."""
     database: str
-    """Empty for a call that concerns all databases."""
+    """Empty for a request that applies to all databases."""
 
 
 def checked_rules(value: Any) -> str:
-    """Rules as one text; also given as a list. Raises ValueError."""
+    """Validate rules given as a string or a list, and return them as one string. Raises ValueError."""
     text = "\n".join(value) if isinstance(value, list) else value
     if not isinstance(text, str):
         raise ValueError
     if text.strip() and not rules_in(text):
-        raise RuleError("there is no rule for connections over TCP, so nobody could log in")
+        raise RuleError("there is no rule for TCP connections, so every login would be refused")
     return text if text.strip() else ""
 
 
 @lru_cache(maxsize=8)
 def rules_in(text: str) -> tuple[Rule, ...]:
-    """The rules of a text. Those for Unix sockets are left out, as a node has none. Raises RuleError."""
+    """Parse the rules in `text`. Unix socket rules are skipped, since nodes use only TCP. Raises RuleError."""
     found = []
     for number, line in enumerate(text.splitlines(), 1):
         fields: list[str] = []
@@ -94,7 +94,7 @@ def rules_in(text: str) -> tuple[Rule, ...]:
 
 def _rule(line: int, fields: Sequence[str]) -> Rule:
     if fields[0] not in _TYPES:
-        raise ValueError(f'"{fields[0]}" is no type of connection; expected one of {", ".join(_TYPES)}')
+        raise ValueError(f'"{fields[0]}" is not a connection type; expected one of {", ".join(_TYPES)}')
     if len(fields) < 5 or '"' in fields:
         raise ValueError("expected a type, a database, a role, an address and a method")
     kind, databases, roles, address, *rest = fields
@@ -103,14 +103,14 @@ def _rule(line: int, fields: Sequence[str]) -> Rule:
     try:
         network = None if address == "all" else ip_network(address, strict=False)
     except ValueError:
-        raise ValueError(f'"{address}" is no address; expected all, or one like 10.0.0.0/8') from None
+        raise ValueError(f'"{address}" is not an address; expected all, or a network like 10.0.0.0/8') from None
     method, *options = rest
     if method not in _METHODS:
-        raise ValueError(f'"{method}" is no method here; expected one of {", ".join(_METHODS)}')
+        raise ValueError(f'"{method}" is not a supported method; expected one of {", ".join(_METHODS)}')
     if unknown := [option for option in options if option not in _CLIENT_CERTIFICATES]:
-        raise ValueError(f'"{unknown[0]}" is no option here; expected one of {", ".join(_CLIENT_CERTIFICATES)}')
+        raise ValueError(f'"{unknown[0]}" is not a supported option; expected one of {", ".join(_CLIENT_CERTIFICATES)}')
     if (options or method == CERTIFICATE) and kind != "hostssl":
-        raise ValueError("only a hostssl rule can ask for a certificate")
+        raise ValueError("only a hostssl rule can require a certificate")
     return Rule(line, kind, _names(databases), _names(roles), network, _METHODS[method], tuple(options))
 
 
@@ -122,7 +122,7 @@ def _names(field: str) -> tuple[str, ...]:
 
 
 def rule_for(rules: Sequence[Rule], login: Login) -> Rule | None:
-    """The rule that decides about a login."""
+    """Return the first rule that matches a login, if any."""
     address = ip_address(login.host.split("%")[0] or "127.0.0.1")
     for rule in rules:
         if (
@@ -144,7 +144,7 @@ def _is_database(name: str, login: Login) -> bool:
         case "samerole" | "samegroup":
             return login.database in login.groups
         case "replication":
-            return False  # it means physical replication
+            return False  # this keyword means physical replication
     return login.database == name.replace('"', "")
 
 

@@ -1,4 +1,4 @@
-"""How a node's one limit of memory is divided. A size that is set stays as it is, and a size of 0 gets its share."""
+"""Divides a node's memory limit among its components. Explicit sizes are kept, and a size of 0 gets a share."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from shardforge.config.values import MIB
 CACHE_MAX: Final = 256 * MIB
 WRITE_BUFFER_MAX: Final = 64 * MIB
 PROGRAM_BYTES: Final = 128 * MIB
-"""A node at rest, with some connections."""
+"""The memory of an idle node with a few connections."""
 BYTES_FOR_A_PLAN: Final = 4 * MIB
-"""Nobody counts the memory of plans. So one is kept for many times its size, and together they stay in the overhead."""
+"""Memory per cached plan.
+
+Plans are not accounted, so this is many times a plan's size, to keep them in the overhead.
+"""
 PLANS_MIN: Final = 1000
 PLANS_MAX: Final = 20_000
 BYTES_FOR_A_COPY: Final = MIB // 7
-"""A tenant's copy of a plan takes about a tenth of this."""
+"""Memory per tenant copy of a plan. A copy actually uses about a tenth of this."""
 COPIES_MAX: Final = 200_000
 
 
 def apportioned(config: Config) -> Config:
-    """The configuration in which no size of memory is 0."""
+    """Return the configuration with every memory size of 0 replaced by its share of the limit."""
     limit = config.cluster.memory or memory_bytes()
     storage, sql, columns, vectors = config.storage, config.sql, config.columns, config.vectors
     return replace(
@@ -41,17 +44,17 @@ def apportioned(config: Config) -> Config:
 
 
 def plans_max(config: Config) -> int:
-    """How many statements keep their plans."""
+    """Return the number of statements whose plans are cached."""
     if config.sql.statement_cache_size >= 0:
         return config.sql.statement_cache_size
     return min(max(apportioned(config).cluster.memory // BYTES_FOR_A_PLAN, PLANS_MIN), PLANS_MAX)
 
 
 def plan_copies_max(config: Config) -> int:
-    """How many copies of plans are kept, each of them for the tables of one tenant."""
+    """Return the number of plan copies that are cached. Each copy is bound to the tables of one tenant."""
     return min(apportioned(config).cluster.memory // BYTES_FOR_A_COPY, COPIES_MAX)
 
 
 def overhead_of(limit: int) -> int:
-    """The memory that nobody counts: the program, its libraries, and what the allocator cannot use again."""
+    """Return the unaccounted memory: the program, its libraries, and what the allocator cannot reuse."""
     return PROGRAM_BYTES + limit // 8

@@ -1,7 +1,7 @@
-"""The secrets of private nodes: embedded ones and test clusters.
+"""Login secrets of private nodes, which are embedded nodes and test clusters.
 
-Such a secret lasts for one run and is of use only on loopback, so it is sent as it is, which is cheaper than SCRAM.
-Its form tells our clients that it is no password to protect.
+A secret lasts for one run and is useful only on loopback, so it is sent in cleartext, which is cheaper than SCRAM. Our
+clients recognize it by its format, and do not protect it as they would a password.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import secrets
 from typing import Final
 
 SECRET_MARK: Final = "~secret~"
-"""In a user name, it separates the role from the secret, for clients that are given no password."""
+"""Separates the role from the secret in a user name, for clients that are not given a password."""
 _FORM: Final = re.compile(r"private_node_[0-9a-f]{32}")
 
 
 def new_secret() -> str:
-    """A random secret."""
+    """Return a random secret."""
     return f"private_node_{secrets.token_hex(16)}"
 
 
@@ -26,6 +26,6 @@ def is_private_secret(password: str) -> bool:
 
 
 def split_user(name: str) -> tuple[str, str | None]:
-    """The role of a user name, and the secret in it. Only the role may be logged, whichever node the secret is for."""
+    """Split a user name into role and secret. Log only the role, even if the secret is for another node."""
     role, _, secret = name.partition(SECRET_MARK)
     return (role, secret) if secret and is_private_secret(secret) else (name, None)

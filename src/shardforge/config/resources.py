@@ -1,4 +1,4 @@
-"""The machine's resources, as far as this process may use them."""
+"""Detects the cores and memory available to this process, including cgroup limits."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from pathlib import Path, PurePosixPath
 
 PROCESSES_MAX = 64
 PROCESS_BYTES = 512 << 20
-"""With less memory for each, processes would mostly hold copies of the program, the catalog and the plans."""
+"""Minimum memory per process. With less, most of it would hold duplicates of the program, catalog and plans."""
 
 _CGROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
 _MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
-"""Above `memory.high` the kernel kills nobody, but it slows the process until that stands almost still."""
+"""Above `memory.high` the kernel does not kill the process, but throttles it almost to a halt."""
 
 
 def core_count(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
-    """The cores that this process may run on, and that its control groups let it fill."""
+    """Return the number of cores that this process can use, given its CPU affinity and cgroup quotas."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     for group in _groups(membership, cgroups, "cpu"):
         words = _words(group / "cpu.max") or _words(group / "cpu.cfs_quota_us") + _words(group / "cpu.cfs_period_us")
@@ -28,7 +28,7 @@ def core_count(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
 
 
 def memory_bytes(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
-    """The machine's memory, or what the process's control groups leave of it: of a container, or a systemd service."""
+    """Return the machine's memory, or the cgroup limit (of a container or systemd service) if that is lower."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     for group in _groups(membership, cgroups, "memory"):
         for name in _MEMORY_LIMITS:
@@ -39,9 +39,9 @@ def memory_bytes(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> in
 
 
 def fitting_processes(cores: int, memory: int) -> int:
-    """How many processes a machine runs by itself: one for two cores, as far as its memory goes.
+    """Return the automatic number of processes: one per two cores, limited by memory.
 
-    The other cores are left to RocksDB's threads, loads and large queries.
+    The remaining cores are left for RocksDB's threads, bulk loads and large queries.
     """
     return max(1, min(cores // 2, memory // PROCESS_BYTES, PROCESSES_MAX))
 
@@ -50,11 +50,11 @@ def _words(file: Path) -> list[str]:
     try:
         return file.read_text(encoding="ascii").split()
     except OSError:
-        return []  # the root has no limits, and a container may not see its own path
+        return []  # the root cgroup has no limits, and a container may not see its own path
 
 
 def _groups(membership: Path, cgroups: Path, controller: str) -> Iterator[Path]:
-    """The folders of the process's group and of all above it, in versions 1 and 2 of control groups."""
+    """Yield the directories of the process's cgroup and its ancestors, for cgroups v1 and v2."""
     try:
         lines = membership.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:

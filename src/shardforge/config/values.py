@@ -1,4 +1,4 @@
-"""Checks of single settings. Each returns the value to keep, or raises ValueError."""
+"""Validators for individual settings. Each returns the value to store, or raises ValueError."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ MIB = 1024 * 1024
 DEFAULT_PORT = 5432
 NODE_ID_MAX = 65535
 LOCALITY_MAX = 256
-"""Characters of a locality."""
+"""Maximum length of a locality, in characters."""
 _SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
 _TIME_UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
 _STORE = (
     r"(s3a?|gs|az|azure|abfss?)://[A-Za-z0-9._-]+"
-    r"|(az|abfss?)://[a-z0-9-]+@[a-z0-9]+\.(dfs|blob)\.[a-z.]+"  # a container of an account
+    r"|(az|abfss?)://[a-z0-9-]+@[a-z0-9]+\.(dfs|blob)\.[a-z.]+"  # an Azure container in a storage account
 )
 _NO_PATH = re.compile(
-    r"[^/]+:/"  # a URL, of whose two slashes a Path keeps one
+    r"[^/]+:/"  # a URL; Path collapses its two slashes into one
     r"|(s3a?|gs|az|file|postgres|postgresql):|:memory:$"
     r"|[^/]*:[0-9]{4,5}(/|$)|[^/]*@[^/]*:|[^/]*:[^/]*@"
     r"|\s*(host|hostaddr|port|dbname|user|password|service|sslmode)\s*="
@@ -42,7 +42,7 @@ def name(value: Any) -> str:
 
 
 def node(value: Any) -> int | str:
-    """A node's number or name. A name begins with a letter, so no text is both."""
+    """A node's number or name. A name starts with a letter, so it cannot be mistaken for a number."""
     if isinstance(value, str) and re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]{0,62}", value):
         return value
     return int(convert(int(value) if isinstance(value, str) else value, Annotated[int, Meta(ge=0, le=NODE_ID_MAX)]))
@@ -52,7 +52,7 @@ _TAG = r"[A-Za-z][A-Za-z0-9_-]*=[A-Za-z0-9_.:-]+"
 
 
 def locality(value: Any) -> str:
-    """Tags from the widest place to the narrowest, each key once."""
+    """Locality tags from the widest failure domain to the narrowest, with no key repeated."""
     tags = text(value).replace(" ", "")
     if tags and not re.fullmatch(f"{_TAG}(,{_TAG})*", tags):
         raise ValueError
@@ -78,7 +78,7 @@ def size_in_bytes(value: Any) -> int:
 
 
 def seconds_in(value: Any) -> int:
-    """The seconds of a duration such as 90s, 10m, 12h, 7d or 2w; raises ValueError for 0, or if it is none."""
+    """Parse a duration such as 90s, 10m, 12h, 7d or 2w into seconds. Raises ValueError if it is invalid or zero."""
     match = re.fullmatch(r"([0-9]{1,9})\s*(min|[smhdw])", text(value).strip())
     if match is None or int(match[1]) == 0:
         raise ValueError
@@ -86,24 +86,24 @@ def seconds_in(value: Any) -> int:
 
 
 def is_address(value: str) -> bool:
-    """Whether what should be a path is rather a URL, a connection string, or a host with a port or a user."""
+    """Whether a supposed path is really a URL, a connection string, or a host with a port or a user."""
     return _NO_PATH.match(value) is not None
 
 
 def folder(value: Any) -> str:
-    """The path of a folder, which may be made."""
+    """The path of a directory, which need not exist yet."""
     if is_address(text(value)):
         raise ValueError
     return text(value)
 
 
 def absolute_path(value: Any) -> str:
-    """A path that is the same for every process, or ""."""
+    """An absolute path, which means the same in every process, or ""."""
     return _matching(value, r"(/[^\x00-\x1f]*)?")
 
 
 def destination(value: Any) -> str:
-    """A place for backups, or "". A URL has no user, password or query, which could be credentials."""
+    """A backup destination, or "". A URL must have no user, password or query, since those could be credentials."""
     if re.fullmatch(rf"({_STORE})(/[^?#@\x00-\x1f]*)?", text(value)):
         return text(value)
     if value == "file://" or "://" in absolute_path(value.removeprefix("file://")):
@@ -122,25 +122,25 @@ def address(value: Any) -> str:
 
 
 def addresses(value: Any) -> str:
-    """Addresses with commas between them, each once; also given as a list."""
+    """Comma-separated addresses, or a list of them. Duplicates are removed."""
     parts = ",".join(map(text, value)) if isinstance(value, list) else text(value)
     return ",".join(dict.fromkeys(address(with_port(part.strip())) for part in parts.split(",") if part.strip()))
 
 
 def with_port(value: str) -> str:
-    """An address, with PostgreSQL's port unless it has one."""
+    """Return the address, with PostgreSQL's default port added if it has no port."""
     if re.fullmatch(r"[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:]*", value):
         return join_address(value, DEFAULT_PORT)
     return value if re.search(r":\d+$", value) else f"{value}:{DEFAULT_PORT}"
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether listening at a host means listening at every address of the machine."""
+    """Whether `host` is the wildcard address, which listens on all interfaces."""
     return host in ("0.0.0.0", "::")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can be meant."""
+    """Whether `host` can only refer to this machine."""
     try:
         return ipaddress.ip_address(host.split("%")[0]).is_loopback
     except ValueError:
@@ -148,7 +148,7 @@ def is_loopback(host: str) -> bool:
 
 
 def split_address(value: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[v6]:port"; raises ValueError otherwise."""
+    """Split "host:port" or "[v6]:port" into host and port. Raises ValueError for anything else."""
     match = re.fullmatch(r"(?:\[([0-9A-Fa-f:]+)\]|([A-Za-z0-9._*-]+)):(\d{1,5})", value)
     if match is None:
         raise ValueError(value)

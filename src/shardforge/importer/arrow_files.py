@@ -1,4 +1,4 @@
-"""Parquet and Arrow files as columns and rows. COPY's own reader and conversions do the work."""
+"""Reads Parquet and Arrow files, using the same reader and conversions as COPY."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ _FIRST_USER_OID: Final = 16384
 
 
 class ArrowSource:
-    """A file that states its types."""
+    """A file that declares its column types."""
 
     def __init__(self, file: Path, form: str, targets: Mapping[str, Target]) -> None:
-        """`form`: "parquet" or "arrow". Raises FileError."""
+        """`form` is "parquet" or "arrow". Raises FileError."""
         self._file, self._form = file, form
         with file.open("rb") as source:
             try:
@@ -60,7 +60,7 @@ class ArrowSource:
             place = f"{file.name}, column {shown(field.name)}"
             oid, type_name = _type_of(field)
             if not oid:
-                hint = "Write it as a text, such as JSON, or as several columns."
+                hint = "Write it as text, such as JSON, or as several columns."
                 raise FileError(f"{place}: SQL has no type for Arrow's {field.type}", hint)
             if name in targets and targets[name].oid < _FIRST_USER_OID:
                 oid = targets[name].oid
@@ -74,7 +74,7 @@ class ArrowSource:
             self.columns.append(Column(name, type_name))
 
     def rows(self) -> Iterator[Sequence[str | None]]:
-        """The rows, as texts for COPY. Raises QueryError."""
+        """Yield the rows in COPY's text format. Raises QueryError."""
         with self._file.open("rb") as source:
             for batch in FileReader(self._form, source).batches():
                 texts = [convert(array).to_pylist() for convert, array in zip(self._conversions, batch, strict=True)]
@@ -82,7 +82,7 @@ class ArrowSource:
 
 
 def _type_of(field: pa.Field) -> tuple[int, str]:
-    """The SQL type that COPY has noted in the file, if it is a built-in one and fits; else that of Arrow's type."""
+    """Return the SQL type that COPY recorded in the file if it is built-in and compatible, else map the Arrow type."""
     oid = sql_type_of(field.type)
     noted = (field.metadata or {}).get(SQL_TYPE, b"").decode(errors="replace")
     plain = _MODIFIER.sub("", noted, count=1)
@@ -95,7 +95,7 @@ def _type_of(field: pa.Field) -> tuple[int, str]:
 
 
 def _is_finer(array: pa.Array) -> bool:
-    """Whether times have digits below a microsecond."""
+    """Whether any time value has sub-microsecond digits."""
     if isinstance(array.type, pa.BaseExtensionType):
         return _is_finer(array.storage)
     if isinstance(array.type, LISTS):

@@ -1,4 +1,4 @@
-"""The user's choices of how a file is read, and the error that asks for one."""
+"""Defines the user's options for reading a file, and the error raised when an option is needed."""
 
 from __future__ import annotations
 
@@ -12,44 +12,44 @@ _SHOWN_MAX: Final = 60
 
 
 class Choices(NamedTuple):
-    """The command's options. What is empty or None is taken from the file."""
+    """The command's options. An option that is empty or None is inferred from the file."""
 
     encoding: str = ""
     separator: str = ""
     sheet: str = ""
     header: bool | None = None
     skip: int | None = None
-    """Lines above the table."""
+    """The number of lines above the table."""
     skip_last: int | None = None
-    """Rows below the table, not counting empty ones."""
+    """The number of rows below the table, not counting empty ones."""
     keep_empty: bool | None = None
-    """Whether a row without values is a row of NULLs."""
+    """Whether an empty row is loaded as a row of NULLs."""
     keep_blanks: bool | None = None
-    """Whether the blanks that begin an unquoted cell of a CSV file belong to its text."""
+    """Whether the leading spaces of an unquoted CSV cell are part of its value."""
     styles: Collection[str] = ()
-    """Styles of decimals and dates."""
+    """The chosen decimal separator and date order."""
     years_from: int | None = None
-    """The first of the hundred years that two digits can mean."""
+    """The earliest year that a two-digit year can mean."""
     nulls: Collection[str] | None = None
-    """Texts that mean NULL in every column."""
+    """Strings that mean NULL in every column."""
     texts: Collection[str] = ()
-    """Columns that are loaded as they are written."""
+    """Columns that are loaded as text, unchanged."""
 
 
 class FileError(QueryError):
-    """A file cannot be read, or not without being told more."""
+    """A file cannot be read, or is ambiguous without another option."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message, "22000", hint=hint)
 
 
 def rounding(what: str) -> Loss:
-    """The loss of a part of a value."""
+    """Return a loss of precision."""
     return Loss("rounding", what, "--accept rounding")
 
 
 def shown(value: str) -> str:
-    """A value in a message: quoted, in one line, and short."""
+    """Format a value for a message: quoted, on one line, and truncated."""
     line = " ".join(value.split())
     return f'"{line}"' if len(line) <= _SHOWN_MAX else f'"{line[:_SHOWN_MAX]}..."'
 

@@ -1,4 +1,4 @@
-"""Columns of a file, and their names in a table."""
+"""Describes the columns of a file, and derives SQL names for them."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ class Column(NamedTuple):
 
 
 class Target(NamedTuple):
-    """A column of a table that is there."""
+    """A column of an existing table."""
 
     oid: int
     type: str
     category: str
-    """As in pg_type."""
+    """The typcategory of pg_type."""
 
 
 def column_name(name: str) -> str:
-    """A name that needs no quotes in SQL: "Unit price (EUR)" is unit_price_eur."""
+    """Convert a name to one that needs no quotes in SQL: "Unit price (EUR)" becomes unit_price_eur."""
     plain: str = regex.sub(r"\W+", "_", name.lower()).strip("_") or "column"
     return _cut(plain if not plain[0].isdigit() else f"_{plain}")
 
 
 def column_names(written: Sequence[str], existing: Collection[str]) -> list[str]:
-    """The table's names for those of a file, each once. A name that the table has already stays as it is."""
+    """Return unique column names for a file's headers. A name that the table already has is kept unchanged."""
     names: list[str] = []
     for number, original in enumerate(written, 1):
         name = original if original in existing else column_name(original or f"column {number}")

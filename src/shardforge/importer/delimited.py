@@ -1,4 +1,4 @@
-"""The rows of a CSV file, whatever separates its cells."""
+"""Reads the rows of a CSV file, and detects its separator."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardforge.importer.texts import lines_of
 
 _SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
 _DECLARED: Final = re.compile(r"sep=(.)[\r\n]+").fullmatch
-"""The first line by which a file tells Excel its separator."""
+"""Matches Excel's optional first line, which declares the separator."""
 csv.field_size_limit(1 << 30)
 
 
@@ -29,7 +29,7 @@ def delimited_sheet(file: Path, choices: Choices) -> Sheet:
         choices = choices._replace(skip=1)
     separator = choices.separator or (declared[1] if declared else _separator(file, encoding, choices.skip or 0))
     if len(separator) != 1 or separator in '"\r\n':
-        raise FileError("--separator takes one character, and neither a quote nor the end of a line")
+        raise FileError("--separator must be one character, and not a quote or a line break")
     skip = choices.skip or 0
     spaced = choices.keep_blanks is False or _is_spaced(file, encoding, separator, skip)
     rows = partial(_rows, file, encoding, separator, skip, spaced=spaced, keep_blanks=choices.keep_blanks)
@@ -58,7 +58,7 @@ def _rows(
 
 
 def _as_written(cells: list[str], record: str, *, spaced: bool, keep_blanks: bool | None) -> Cells:
-    """Restore what the reader has dropped. As in COPY, nothing is NULL and "" is an empty text."""
+    """Restore the distinctions that the csv reader drops. As in COPY, an empty cell is NULL and "" is empty text."""
     if not spaced and not ('""' in record and "" in cells):
         return [cell or None for cell in cells]
     written: Cells = []
@@ -79,7 +79,7 @@ def _as_written(cells: list[str], record: str, *, spaced: bool, keep_blanks: boo
 
 
 def _sample(file: Path, encoding: str, separator: str, skip: int) -> list[Row]:
-    """The first rows, up to a fault. The fault is reported when the file is read in earnest."""
+    """Return the first rows, stopping at a syntax error. The error is reported later, by the full read."""
     rows: list[Row] = []
     try:
         rows.extend(islice(_rows(file, encoding, separator, skip, spaced=True, keep_blanks=False), SAMPLE_ROWS))
@@ -89,7 +89,7 @@ def _sample(file: Path, encoding: str, separator: str, skip: int) -> list[Row]:
 
 
 def _separator(file: Path, encoding: str, skip: int) -> str:
-    """The separator that gives most rows the same cells, more than one. Raises FileError."""
+    """Detect the separator that splits the most rows into the same number of cells, above one. Raises FileError."""
     counts = {}
     for separator in _SEPARATORS:
         sample = _sample(file, encoding, separator, skip)
@@ -104,9 +104,9 @@ def _separator(file: Path, encoding: str, skip: int) -> str:
 
 
 def _is_spaced(file: Path, encoding: str, separator: str, skip: int) -> bool:
-    """Whether blanks follow the separators of the first line and of most. Otherwise a blank belongs to its value."""
+    """Whether spaces follow the separators in the first line and in most lines. If not, spaces are part of values."""
     sample = "".join(islice(lines_of(file, encoding), skip, skip + SAMPLE_ROWS))
-    # A cell in quotes may have several lines. A quote amid a cell, as in 3" disk, begins none.
+    # A quoted cell can span lines. A quote inside a cell, as in 3" disk, does not start a quoted cell.
     emptied = re.sub(rf'((?:\A|[{re.escape(separator)}\r\n]) *+)"(?:[^"]++|"")*+"?', r'\1""', sample)
     lines = [line for line in re.split(r"[\r\n]+", emptied) if separator in line]
     tight = re.compile(rf"{re.escape(separator)}[^\s{re.escape(separator)}]").search

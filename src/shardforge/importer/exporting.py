@@ -1,4 +1,4 @@
-"""Writes a query's rows as a file that this package loads again. One COPY streams them, so they share a snapshot."""
+"""Exports a query's rows to a file that this package can import again. A single COPY gives them one snapshot."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardforge.losses import Losses
 _EXACT_OUTPUT: Final = """
     SET TRANSACTION READ ONLY; SET LOCAL DateStyle = ISO; SET LOCAL IntervalStyle = postgres;
     SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex"""
-"""Every value is written in full, and so that it means the same under any settings."""
+"""Settings that output every value in full, in a form that parses the same under any settings."""
 
 
 def _oids(names: str) -> frozenset[int]:
@@ -29,25 +29,25 @@ _NUMBERS: Final = _oids("int2 int4 int8 oid float4 float8 numeric")
 _UNQUOTED: Final = _NUMBERS | _oids("bool date time timetz timestamp timestamptz interval uuid")
 _BOOL, _JSONB, _MONEY = (postgres.types[name].oid for name in ("bool", "jsonb", "money"))
 _FORMULA: Final = re.compile(r"\s*+(?![+-][\d. ]*+(?:[eE][+-]?\d+)?\Z)[=+\-@]").match
-"""Matches a text that a spreadsheet evaluates, in quotes too. A signed number is harmless."""
+"""Matches text that a spreadsheet evaluates as a formula, even if quoted. A signed number is harmless."""
 _NOT_WRITTEN: Final = "No file was written. JSON Lines and Parquet have no such risk."
 
 
 def open_export(connection: Connection, table: str, query: str) -> Export:
-    """Begin a transaction that reads the query, or else the table. Raises psycopg.Error, QueryError."""
+    """Start a transaction that reads `query`, or `table` if there is no query. Raises psycopg.Error, QueryError."""
     connection.execute(_EXACT_OUTPUT)
     if not query:
-        connection.execute("SET LOCAL row_security = off")  # a policy makes it fail, instead of hiding rows
+        connection.execute("SET LOCAL row_security = off")  # fail on a policy, instead of silently hiding rows
         query = sql.SQL("SELECT * FROM {}").format(table_identifier(table)).as_string(connection)
     return Export(connection, query.rstrip("; \t\r\n"))
 
 
 class Export:
-    """The rows of a query. Each method writes them all, and returns their number."""
+    """The result of a query. Each method writes all its rows, and returns the row count."""
 
     def __init__(self, connection: Connection, query: str) -> None:
         self._cursor, self._query = connection.cursor(), query
-        # This locks the tables, so COPY finds the same columns. With binary results, the text must be one statement.
+        # This locks the tables, so COPY sees the same columns. Binary results also restrict the text to one statement.
         self._cursor.execute(f"SELECT * FROM ({query}\n) q LIMIT 0".encode(), binary=True)
         self._columns = {column.name: column.type_code for column in self._cursor.description or ()}
         if not self._columns:
@@ -57,13 +57,13 @@ class Export:
             raise QueryError(f"{count} columns have the name {shown(name)}", "42701", hint="Rename them with AS.")
 
     def write_parquet(self, out: BinaryIO) -> int:
-        """The server writes the file, and refuses values that Parquet lacks."""
+        """Write Parquet. The server produces the file, and rejects values that Parquet cannot represent."""
         with self._cursor.copy(f"COPY ({self._query}\n) TO STDOUT (FORMAT parquet)".encode()) as copy:
             out.writelines(copy)
         return self._cursor.rowcount
 
     def write_json_lines(self, out: BinaryIO) -> int:
-        """Values for which JSON has no exact form are strings with their SQL text."""
+        """Write JSON Lines. Values with no exact JSON form are written as strings of their SQL text."""
         columns = [(f"{encode_basestring(name)}: ", _json_writer(oid)) for name, oid in self._columns.items()]
         for row in self._rows():
             cells = [
@@ -73,7 +73,10 @@ class Export:
         return self._cursor.rowcount
 
     def write_csv(self, out: BinaryIO, losses: Losses, *, escapes_formulas: bool) -> int:
-        """Texts are always quoted, and NULL is nothing. Raises LossError for what a reader would get wrong."""
+        """Write CSV, with text always quoted and NULL as an empty cell.
+
+        Raises LossError if a reader would misread it.
+        """
 
         def quoting(where: str) -> Callable[[str], str]:
             is_reported = False
@@ -119,6 +122,6 @@ def _json_writer(oid: int) -> Callable[[str], str]:
         return lambda text: "true" if text == "t" else "false"
     if oid in _NUMBERS:
         return lambda text: text if text[-1].isdigit() else encode_basestring(text)
-    if oid == _JSONB:  # embedded, its null and its strings could not be told from those of SQL
+    if oid == _JSONB:  # an embedded JSON null or string would look like a SQL one
         return lambda text: text if text[0] in "[{" else encode_basestring(text)
     return encode_basestring

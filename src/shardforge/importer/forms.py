@@ -1,4 +1,4 @@
-"""Forms in which people and programs write numbers, dates and times, each with its way to SQL's text. PURE."""
+"""Defines *forms*: the notations of numbers, dates and times in files, each with a conversion to SQL text. PURE."""
 
 from __future__ import annotations
 
@@ -12,40 +12,40 @@ from typing import Final, NamedTuple
 Reader = Callable[[str], str | None]
 
 POINT, COMMA = "point", "comma"
-"""Styles of decimals."""
+"""The styles of decimal separator."""
 DAY_FIRST, MONTH_FIRST = "dmy", "mdy"
-"""Styles of dates."""
+"""The styles of day and month order."""
 OPPOSITE: Final = {POINT: COMMA, COMMA: POINT, DAY_FIRST: MONTH_FIRST, MONTH_FIRST: DAY_FIRST}
 NUMBERS: Final = ("integer", "bigint", "numeric", "double precision")
 MOMENTS: Final = ("date", "timestamp", "timestamptz")
 
 
 class Exact(str):
-    """SQL's text of a value whose type the file states, such as a number in JSON or in a workbook."""
+    """The SQL text of a value whose type the file declares, such as a number in JSON or in a workbook."""
 
     __slots__ = ()
 
 
 class Trimmed(str):
-    """A cell of a CSV file without its leading blanks, if the user has not said whether they belong to it."""
+    """A CSV cell whose leading spaces were stripped, when the user has not specified whether to keep them."""
 
     __slots__ = ()
 
 
 class Json(Exact):
-    """An object or an array of JSON."""
+    """A JSON object or array."""
 
     __slots__ = ()
 
 
 class Form(NamedTuple):
-    """One way to write values of a type."""
+    """One notation for the values of a type."""
 
     type: str
     read: Reader
-    """Gives SQL's text of a value, or None for a value in another form."""
+    """Returns the SQL text of a value, or None if the value is not in this form."""
     style: str = ""
-    """The option's value that stands for this form."""
+    """The value of --decimal or --dates that selects this form."""
 
 
 TEXT: Final = Form("text", lambda value: value)
@@ -72,7 +72,7 @@ def _integer(bits: int, value: str) -> str | None:
 
 
 def _decimal(point: str, groups: str) -> Reader:
-    """Leading zeros make a code, not a number."""
+    """Return a reader for decimals. It rejects leading zeros, which indicate a code rather than a number."""
     whole = rf"0|[1-9]\d*|[1-9]\d{{0,2}}([{groups}])\d{{3}}(?:\1\d{{3}})*"
     matches = re.compile(rf"[+-]?(?:(?:{whole})(?:[{point}]\d+)?|\{point}\d+)", re.ASCII).fullmatch
     plain = str.maketrans(point, ".", groups)
@@ -120,7 +120,7 @@ _AS_IN_SQL: Final = {
     "timestamp": _SURE_DAY + _SURE_TIME,
     "timestamptz": _SURE_DAY + _SURE_TIME + r"(Z|[+-]0\d(:00)?)",
 }
-"""The usual values, which need no calendar."""
+"""Patterns for the common ISO values, which are valid without a calendar check."""
 _SHORT_YEAR: Final = re.compile(r"(\d\d?[-/. ]\w+[-/. ]|\w+ \d\d?, )\d\d(?!\d)", re.ASCII).match
 
 
@@ -168,7 +168,7 @@ def _only_exact(read: Reader, value: str) -> str | None:
 
 @cache
 def forms(years_from: int, *, typed: bool) -> tuple[Form, ...]:
-    """All forms, the narrowest type first. `typed`: the file has numbers of its own, so that its texts are none."""
+    """Return all forms, narrowest type first. If `typed`, the file has native numbers, so strings are never numbers."""
     plain = [
         Form("boolean", _boolean),
         Form("integer", partial(_integer, 31)),
@@ -193,5 +193,5 @@ def forms(years_from: int, *, typed: bool) -> tuple[Form, ...]:
 
 
 def is_value(cell: str) -> bool:
-    """Whether a cell holds a number, a date or the like, rather than words."""
+    """Whether a cell holds a number, a date or a similar value, rather than free text."""
     return isinstance(cell, Exact) or any(form.read(cell.strip()) for form in forms(2000, typed=False))

@@ -1,4 +1,4 @@
-"""The table in a JSON Lines file: an object a line, a column for each key."""
+"""Reads a JSON Lines file as a table, with one object per line and one column per key."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from shardforge.losses import Loss
 _SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
 _BEGINS_AS_JSON: Final = re.compile(r'\s*\[?\s*\{\s*"(?:[^"\\]|\\.)*"\s*:').match
 _NO_TEXT: Final = re.compile("[\0\ud800-\udfff]").search
-_HINT: Final = 'JSON Lines has one object in each line. pandas writes it by to_json(orient="records", lines=True).'
+_HINT: Final = 'JSON Lines has one object per line. pandas writes it with to_json(orient="records", lines=True).'
 
 
 def is_json(file: Path, encoding: str) -> bool:
-    """Whether a text file is JSON, by its name or its first line."""
+    """Whether a text file is JSON, judging by its extension or its first line."""
     return file.suffix.lower() in _SUFFIXES or _BEGINS_AS_JSON(next(lines_of(file, encoding), "")) is not None
 
 
@@ -36,12 +36,12 @@ class JsonLines:
         self.losses: list[Loss] = []
 
     def rows(self) -> Iterator[Row]:
-        """The rows; a key that a line lacks is NULL."""
+        """Yield the rows. A missing key is NULL."""
         for line, found in self._objects():
             yield line, [found.get(name) for name in self.names]
 
     def _objects(self) -> Iterator[tuple[int, dict[str, str | None]]]:
-        # Numbers keep their digits: floats would round them.
+        # Keep numbers as text, since floats would round them.
         decoder = json.JSONDecoder(parse_int=Exact, parse_float=Exact, parse_constant=Exact, object_pairs_hook=_object)
         for number, line in enumerate(lines_of(self._file, self._encoding), 1):
             if not line.strip():
@@ -50,14 +50,14 @@ class JsonLines:
             try:
                 found = decoder.decode(line)
                 if not isinstance(found, dict):
-                    raise FileError(f"{place} is no JSON object", _HINT)
+                    raise FileError(f"{place} is not a JSON object", _HINT)
                 cells = {key: _cell(value) for key, value in found.items()}
             except json.JSONDecodeError as error:
                 raise FileError(f"{place}: {error.msg} at character {error.pos + 1}", _HINT) from None
             except (ValueError, RecursionError) as error:
                 raise FileError(f"{place}: {error}") from None
             if "\\u" in line and any(_NO_TEXT(key + (cell or "")) for key, cell in cells.items()):
-                raise FileError(f"{place}: a text cannot hold \\u0000, or half of a surrogate pair")
+                raise FileError(f"{place}: text cannot contain \\u0000, or half of a surrogate pair")
             yield number, cells
 
 

@@ -1,7 +1,7 @@
-"""The type of a column of cells: the narrowest that takes every value. PURE.
+"""Infers a column's type: the narrowest type that can hold every value. PURE.
 
-A column keeps the forms that all of its values have. Where two forms are left that read the same text differently, the
-user has to choose.
+Inference starts with all forms (see `forms`), and keeps those that match every value. If two remaining forms interpret
+the same text differently, the user must choose.
 """
 
 from __future__ import annotations
@@ -32,30 +32,30 @@ from shardforge.losses import Loss
 MISSING: Final = frozenset(
     ("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N"),
 )
-"""Words of programs for a missing value. They are NULL unless the column is text: NA is also Namibia."""
+"""Common markers of a missing value. They are NULL except in a text column, where NA could mean Namibia."""
 _NANS: Final = frozenset(("NaN", "nan"))
 _HAS_NAN: Final = re.compile(r"numeric|real|double precision").match
 _OCTET: Final = r"(25[0-5]|2[0-4]\d|1?\d?\d)"
 _CODE: Final = re.compile(rf"\+[\d ]+|\d{{3}}( \d{{3}}){{2,}}|\d+[eE]\d+|{_OCTET}(\.{_OCTET}){{3}}", re.ASCII).fullmatch
-"""Phone numbers, part numbers and IP addresses that can be read as numbers."""
+"""Matches *codes*: phone numbers, part numbers and IP addresses that would also parse as numbers."""
 _NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]|^\d{1,3} \d").search
 _SMALL_INTEGER: Final = re.compile(r"[1-9]\d{0,8}", re.ASCII).fullmatch
 _SHORT_DECIMAL: Final = re.compile(r"-?(?=.{3,16}$)(0|[1-9]\d*)\.\d+", re.ASCII).fullmatch
-"""Double precision keeps any 15 digits."""
+"""Matches decimals of up to 15 digits, which double precision preserves."""
 _THOUSANDS_OR_DECIMAL: Final = re.compile(r"[^\d.,]*[1-9]\d{0,2}\.\d{3}[^\d.,]*", re.ASCII).fullmatch
 _DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
 _BLANK_CATEGORIES: Final = ("E", "S", "V")
 _BLANK_TYPES: Final = '"char" bytea hstore int2vector ltree oidvector refcursor tsquery tsvector xml'.split()
-"""Enums, strings, bit strings and these types have empty or blank values. For others, such a cell is NULL."""
+"""Enums, strings, bit strings and these types allow empty or blank values. For other types, a blank cell is NULL."""
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
-"""The pg_type categories of booleans, dates, numbers and intervals. Other columns get the cells as they are written."""
+"""The pg_type categories whose cells we parse: booleans, dates, numbers and intervals. Others are passed unchanged."""
 _REMEMBERED_MAX: Final = 1000
 _ANY_CENTURY: Final = 2000
-"""Serves until a column with years of two digits is refused."""
+"""A placeholder for --years-from. A column with two-digit years is rejected before it has any effect."""
 
 
 class Found(NamedTuple):
-    """A value, and where it stands."""
+    """A value and its line number."""
 
     line: int
     value: str
@@ -65,10 +65,13 @@ class Found(NamedTuple):
 
 
 class Kind:
-    """One column. It `see`s every cell, is `settle`d, and then `read`s the cells."""
+    """Type inference for one column. Call `see` for every cell, then `settle`, then `read` to convert the cells."""
 
     def __init__(self, name: str, choices: Choices, target: Target | None, *, typed: bool, as_text: bool) -> None:
-        """`target`: the table's column, if it is there. `typed`: the file has types. `as_text`: the user says so."""
+        """`target` is the table's column, if it exists.
+
+        `typed` means that the file format has types, and `as_text` that the user has forced the column to text.
+        """
         self.name = name
         self.form = TEXT
         self._choices = choices
@@ -85,26 +88,26 @@ class Kind:
         self._missing: Counter[str] = Counter()
         self._first_missing: dict[str, Found] = {}
         self._nans: frozenset[str] = frozenset()
-        """The words for a missing value that are values of this column."""
+        """The spellings of NaN that are real values in this column, not missing-value markers."""
         self._unclear: Found | None = None
-        """The first value that forms of opposite styles read differently."""
+        """The first value that forms of opposite styles interpret differently."""
         self._odd: Found | None = None
-        """The value that made a text of what looked like another type."""
+        """The value that forced a column of another apparent type to be text."""
         self._code: Found | None = None
         self._has_no_codes = self._no_text
         self._short_year: Found | None = None
         self._open_to_guess: Found | None = None
-        """The first value whose meaning the server would guess, if it got the cells as they are written."""
+        """The first value that the server would have to guess at, if it received the cells unchanged."""
         self._changed: dict[Form, Found] = {}
         self._trimmed: Found | None = None
 
     @property
     def is_empty(self) -> bool:
-        """Whether no cell holds anything."""
+        """Whether every cell is empty."""
         return not self._values and not self._missing
 
     def see(self, cell: str, line: int) -> None:
-        """Take a cell into account."""
+        """Narrow the candidate forms with one cell."""
         exact = isinstance(cell, Exact)
         value = cell if exact else cell.strip()
         if not value:
@@ -119,7 +122,7 @@ class Kind:
         if self._no_text and not exact and self._open_to_guess is None and self._is_open_to_guess(value):
             self._open_to_guess = Found(line, value)
         if not self._forms and self._values == 2 and not (isinstance(value, Exact) if self._typed else is_value(value)):
-            self._odd = None  # it is a column of words
+            self._odd = None  # an ordinary text column
         if not self._forms or (not exact and value in self._remembered):
             return
         if not exact and len(self._remembered) < _REMEMBERED_MAX:
@@ -137,7 +140,7 @@ class Kind:
         return category == "D" and (_DAY_AND_MONTH(value) is not None or has_short_year(value))
 
     def _tells_nothing_new(self, value: str) -> bool:
-        """Whether every form that is left reads a value as it stands. Most values need no more than this test."""
+        """Whether every remaining form reads the value unchanged. This fast check is enough for most values."""
         first = self._forms[0]
         if first.type in MOMENTS:
             return not first.style and first.read(value) == value
@@ -169,11 +172,11 @@ class Kind:
 
     @property
     def styles(self) -> set[str]:
-        """The styles in which the column may be written."""
+        """The styles that are still possible for the column."""
         return {form.style for form in self._forms if form.style} if self._values else set()
 
     def settle(self, file: str) -> None:
-        """Choose the form. Raises FileError where the user has to."""
+        """Choose the column's form. Raises FileError if the user must choose."""
         self._choose_form(file)
         has_nan = self.form.type in NUMBERS if self._target is None else _HAS_NAN(self._target.type)
         if has_nan and self._choices.nulls is None:
@@ -181,7 +184,7 @@ class Kind:
 
     @property
     def type(self) -> str:
-        """The type of a settled column."""
+        """The column's SQL type, after `settle`."""
         return "numeric" if self._nans and self.form.type in ("integer", "bigint") else self.form.type
 
     def _choose_form(self, file: str) -> None:
@@ -201,13 +204,13 @@ class Kind:
         if self._unclear is not None and any(form.style == OPPOSITE.get(self.form.style) for form in left):
             numbers = POINT in self.styles
             option = "--decimal point (1.5) or --decimal comma (1,5)" if numbers else "--dates dmy or --dates mdy"
-            raise self._error(file, self._unclear, "can be read in two ways", f"Say which it is: {option}. {keep}")
+            raise self._error(file, self._unclear, "can be read in two ways", f"Specify {option}. {keep}")
         if self._short_year is not None and self._choices.years_from is None:
-            hint = f"Say which hundred years are meant: --years-from 1950 is 1950 to 2049. {keep}"
-            raise self._error(file, self._short_year, "does not say its century", hint)
+            hint = f"Specify the range of years: --years-from 1950 means 1950 to 2049. {keep}"
+            raise self._error(file, self._short_year, "has a two-digit year", hint)
 
     def _are_names(self, form: Form) -> bool:
-        if form.type == "boolean":  # only both letters tell that they are PostgreSQL's booleans
+        if form.type == "boolean":  # assume PostgreSQL booleans only if both letters occur
             return self._remembered in ({"t"}, {"f"})
         return form.type in NUMBERS and self._code is not None and not self._has_no_codes
 
@@ -215,7 +218,7 @@ class Kind:
         return FileError(f"{file}, line {found.line}: {shown(found.value)} in column {shown(self.name)} {fault}", hint)
 
     def read(self, cell: str | None) -> str | None:
-        """SQL's text of a cell."""
+        """Convert a cell to SQL text."""
         if cell is None:
             return None
         value = cell if isinstance(cell, Exact) else cell.strip()
@@ -228,17 +231,17 @@ class Kind:
         if not value:
             return None
         if (text := self.form.read(value)) is None:
-            raise FileError(f"the file has changed while it was read: {shown(value)} is no {self.type}")
+            raise FileError(f"the file changed while it was being read: {shown(value)} is not a valid {self.type}")
         return text
 
     def losses(self) -> Iterator[Loss]:
-        """The blanks that a column of texts would lose. They mean nothing before other values."""
+        """Report leading spaces that a text column would lose. For other types they are insignificant."""
         if self._trimmed is not None and self.form is TEXT and self._keeps_blanks:
             what = f"column {shown(self.name)} has blanks before {self._trimmed}; --keep-blanks loads them"
             yield Loss("blanks", what, "--skip-blanks")
 
     def notes(self) -> Iterator[str]:
-        """Notes on cells that are read otherwise than written, and on why a column stays text."""
+        """Yield notes about cells that were reinterpreted, and about why a column stays text."""
         column = f"column {shown(self.name)}"
         words = self._first_missing.values()
         nulls = [found for found in words if self._takes_nulls and found.value not in self._nans]

@@ -1,4 +1,4 @@
-"""Makes a table for a file, or takes one that is there, and fills it in one transaction."""
+"""Loads a file into a new or existing table, in one transaction."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ _COLUMNS: Final = """
 
 
 def targets_of(connection: Connection, table: str) -> dict[str, Target]:
-    """The columns of a table that is there, with base types in place of domains. Raises psycopg.Error."""
+    """Return the columns of an existing table, with domains resolved to their base types. Raises psycopg.Error."""
     found = connection.execute(_COLUMNS, (table_identifier(table).as_string(connection),))
     return {name: Target(oid, type_name, category) for name, oid, type_name, category in found}
 
 
 def table_identifier(table: str) -> sql.Identifier:
-    """The table of an option, with its schema if it has a dot."""
+    """Parse a table name, which can be qualified as schema.table."""
     return sql.Identifier(*table.split("."))
 
 
@@ -46,9 +46,9 @@ def load(
     append: bool = False,
     progress: Callable[[int], None] = lambda done: None,
 ) -> int:
-    """Load a file; how many rows there were. All of them are there afterwards, or none.
+    """Load a file atomically, and return the row count.
 
-    `append`: into a table that is there. Raises QueryError, psycopg.Error.
+    With `append` the table must exist, and otherwise it is created. Raises QueryError, psycopg.Error.
     """
     names, place = [column.name for column in source.columns], table_identifier(table)
     if key and key not in names:

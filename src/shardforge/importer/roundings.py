@@ -1,4 +1,4 @@
-"""Finds the values that a table's columns would round or cut without an error. The server's own casts decide."""
+"""Finds values that a table's columns would silently round or truncate, using the server's own casts."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ _FULL_NAMES: Final = {
 
 
 class _Check(NamedTuple):
-    """How to tell that a type keeps less than a text says."""
+    """How to detect that a type loses part of a value."""
 
     wider: str
-    """A type that keeps more."""
+    """A type with more precision, to compare with."""
     ignored: str = ""
-    """A pattern for what the wider type drops too."""
+    """A pattern for the parts of a value that even the wider type drops."""
     stored: str = "v::{type}::{wider}"
-    """The expressions for the stored value, of which one must equal the written one."""
+    """Expressions for the stored value. One of them must equal the value in the file."""
     exact: str = "(?!)"
-    """A pattern for whole values that need no check, and that may be beyond the wider type's range."""
+    """A pattern for values that need no check, and that may be out of the wider type's range."""
 
 
 _CHECKS: Final = {
@@ -56,7 +56,7 @@ _CHECKS: Final = {
 
 
 def roundings(connection: Connection, source: Source, targets: Mapping[str, Target]) -> Iterator[Loss]:
-    """The first such value of each column. Without `targets`, the table gets the file's types. Raises FileError."""
+    """Yield the first rounded value of each column. Without `targets`, use the file's types. Raises FileError."""
     checked = {}
     for position, column in enumerate(source.columns):
         type_name = targets[column.name].type if column.name in targets else column.type
@@ -92,6 +92,6 @@ def _first_rounded(connection: Connection, values: list[str], type_name: str, ch
     query = sql.SQL(f"SELECT v FROM unnest(%s::text[]) v WHERE v::{{wider}} NOT IN ({check.stored}) LIMIT 1")
     statement = query.format(type=sql.SQL(type_name), wider=sql.SQL(check.wider))
     with connection.transaction():
-        connection.execute("SET LOCAL extra_float_digits = 1")  # the check reads floats' texts, which must be exact
+        connection.execute("SET LOCAL extra_float_digits = 1")  # the check needs exact float output
         found = connection.execute(statement, (values,)).fetchone()
     return None if found is None else str(found[0])

@@ -1,4 +1,4 @@
-"""The table among the rows of a CSV file or a worksheet: below titles, above totals, without empty rows."""
+"""Locates the table in the rows of a CSV file or worksheet, skipping titles, totals and empty rows."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ _TOTAL: Final = re.compile(r"(grand )?totals?|sum|summe|gesamt(summe|ergebnis)?|
 
 type Cells = list[str | None]
 type Row = tuple[int, Cells]
-"""The line where a row ends, and its cells."""
+"""The number of the line on which a row ends, and its cells."""
 
 
 class Table(Protocol):
     """Named columns of cells."""
 
     names: list[str]
-    """A name may be empty."""
+    """A name can be empty."""
     notes: list[str]
     losses: list[Loss]
-    """Both are complete once the rows have been read."""
+    """`notes` and `losses` are complete once the rows have been read."""
 
     def rows(self) -> Iterator[Row]:
-        """The rows, with a cell for each name. Raises FileError."""
+        """Yield the rows, with one cell per name. Raises FileError."""
 
 
 class Sheet:
     """The table in a grid of cells."""
 
     def __init__(self, file: str, grid: Callable[[], Iterator[Row]], choices: Choices, *, ragged: bool = False) -> None:
-        """`ragged`: rows end with their last filled cell, as in a workbook. Raises FileError."""
+        """`ragged` means that rows end at their last non-empty cell, as in a workbook. Raises FileError."""
         self._file, self._grid, self._skip_last, self._ragged = file, grid, choices.skip_last, ragged
         self._keep_empty = choices.keep_empty
         skip = choices.skip or 0
@@ -61,8 +61,8 @@ class Sheet:
         else:
             if choices.header is None and _holds_values(first, below):
                 raise FileError(
-                    f"{file}, line {line}: {_shown(first)} looks like values, not like names of columns",
-                    "Say which it is: --no-header or --header. If the table begins elsewhere: --skip LINES.",
+                    f"{file}, line {line}: {_shown(first)} looks like data, not column names",
+                    "Specify --no-header or --header. If the table starts further down, use --skip LINES.",
                 )
             self._above = line
             self.names = [" ".join((cell or "").split()) for cell in first]
@@ -88,7 +88,7 @@ class Sheet:
             elif extent(cells) > width or (len(cells) < self._cells_min and not self._ragged):
                 raise FileError(
                     f"{self._file}, line {line}: {counted(len(cells), 'cell')}, where the header has {width}",
-                    "Lines above the table are left out by --skip LINES, rows below it by --skip-last ROWS.",
+                    "Use --skip LINES for lines above the table, and --skip-last ROWS for rows below it.",
                 )
             whole = cells[:width] + [None] * (width - len(cells))
             if extent(cells):
@@ -101,8 +101,8 @@ class Sheet:
                 f"{self._file}, line {last[0]}: {_shown(last[1])} looks like a row of totals",
                 "Leave it out with --skip-last 1, or load it with --skip-last 0.",
             )
-        # Spreadsheets pad a table with empty rows. They are no data if some column is never NULL above them.
-        # Padding has no blanks.
+        # Spreadsheets pad a table with trailing empty rows. Treat them as padding if some column is never NULL above
+        # them. Padding contains no spaces.
         trailing = {line: cells for line, cells in held if _is_empty(cells)}
         may_be_data = width == 1 or not always_filled or self._keep_empty or any(map(any, trailing.values()))
         is_padding = self._skip_last or self._ragged or not may_be_data
@@ -121,7 +121,7 @@ class Sheet:
             self.losses.append(Loss("rows", what, "--skip-empty"))
 
     def _body(self, held: deque[Row]) -> Iterator[Row]:
-        """The table's rows up to the last that has a value. Those below it, and the skipped ones, stay in `held`."""
+        """Yield the rows up to the last non-empty one. Trailing empty rows and skipped rows remain in `held`."""
         filled = 0
         for line, cells in self._grid():
             if line <= self._above:
@@ -144,12 +144,12 @@ class Sheet:
 
 
 def _is_empty(cells: Cells) -> bool:
-    """Whether a row has no value. An empty text in quotes is one."""
+    """Whether a row has no values. A quoted empty string counts as a value."""
     return not extent(cells) and "" not in cells
 
 
 def extent(cells: Sequence[str | None]) -> int:
-    """How many cells there are up to the last one that holds something."""
+    """Return the number of cells up to and including the last non-blank one."""
     count = len(cells)
     while count and not (cells[count - 1] or "").strip():
         count -= 1
@@ -157,7 +157,7 @@ def extent(cells: Sequence[str | None]) -> int:
 
 
 def usual_width(rows: Sequence[Row]) -> tuple[int, int]:
-    """How many cells most rows have, and how many rows those are."""
+    """Return the most common row width, and the number of rows with that width."""
     widths = Counter(width for _, cells in rows if (width := extent(cells)))
     return max(widths.items(), key=lambda found: (found[1], found[0]), default=(0, 0))
 
@@ -171,7 +171,7 @@ def _shown(cells: Cells) -> str:
 
 
 def _titles(sample: Sequence[Row]) -> int:
-    """How many of the first rows stand above the table. A header reaches the last column, or fills most of them."""
+    """Count the title rows above the table. The header is the first to reach the last column or fill most columns."""
     width, _ = usual_width(sample)
     for place, (_, cells) in enumerate(sample[:_TITLES_MAX]):
         if extent(cells) >= width:
@@ -183,7 +183,7 @@ def _titles(sample: Sequence[Row]) -> int:
 
 
 def _doubtful_titles(sample: Sequence[Row], count: int) -> Iterator[Loss]:
-    """The rows above the table, unless they are clearly titles and not a short header or data."""
+    """Report the skipped title rows as losses, unless they clearly cannot be a short header or data."""
     if not count:
         return
     (line, header), *below = sample[count:]
@@ -197,7 +197,7 @@ def _doubtful_titles(sample: Sequence[Row], count: int) -> Iterator[Loss]:
 
 
 def _above_values(cells: Cells, below: Sequence[Row]) -> Iterator[str]:
-    """The filled cells of a row whose columns hold numbers, dates or the like further down."""
+    """Yield the non-empty cells of a row whose columns contain numbers, dates or similar values further down."""
     for place, cell in enumerate(cells):
         column = _filled([others[place] for _, others in below[:_COMPARED_ROWS] if place < len(others)])
         values = [value for value in column if value.strip() not in MISSING]
@@ -219,7 +219,7 @@ def _holds_values(cells: Cells, below: Sequence[Row]) -> bool:
 
 
 def _numbers_its_rows(header: Cells, below: Sequence[Row]) -> bool:
-    """R writes the numbers of rows, and no cell above them."""
+    """Whether the first column has row numbers and no header cell, as R writes them."""
     return any(extent(cells) > len(header) for _, cells in below) and all(
         len(cells) == len(header) + 1 and cells[0] == str(number) for number, (_, cells) in enumerate(below, 1)
     )

@@ -1,4 +1,4 @@
-"""Any file as columns with types, and rows of texts for COPY. Its first bytes tell its format."""
+"""Opens any supported file as typed columns and rows of COPY text. The format is detected from its first bytes."""
 
 from __future__ import annotations
 
@@ -26,23 +26,23 @@ class Source(Protocol):
 
     columns: list[Column]
     size: int
-    """How many rows it has."""
+    """The number of rows."""
     notes: list[str]
-    """Notes on what is no data, or is spelled differently in SQL."""
+    """Notes about content that is not data, or that is written differently in SQL."""
     losses: list[Loss]
-    """What may be data, and is left out or changed."""
+    """Possible data that is skipped or changed."""
 
     def rows(self) -> Iterator[Sequence[str | None]]:
-        """The rows, as texts for COPY."""
+        """Yield the rows in COPY's text format."""
 
 
 class CellSource:
-    """A table of cells, read twice: for its types, then for its rows."""
+    """A table of cells that is read twice: once to infer the types, and once to load the rows."""
 
     def __init__(
         self, file: str, table: Table, choices: Choices, targets: Mapping[str, Target], *, typed: bool
     ) -> None:
-        """`typed`: the format tells numbers from texts. Raises FileError."""
+        """`typed` means that the format distinguishes numbers from text. Raises FileError."""
         names = column_names(table.names, targets)
         for name in choices.texts:
             if name not in names and name not in table.names:
@@ -60,20 +60,20 @@ class CellSource:
         for kind in kinds:
             kind.settle(file)
         self._table = table
-        # Separators at the ends of lines, and the margins of a worksheet, make columns without a name and a value.
+        # Drop columns with no name and no values, which come from trailing separators and worksheet margins.
         self._kept = [(place, kind) for place, kind in enumerate(kinds) if table.names[place] or not kind.is_empty]
         self.columns = [Column(kind.name, kind.type) for _, kind in self._kept]
         self.losses = table.losses + [loss for kind in kinds for loss in kind.losses()]
         self.notes = table.notes + [note for kind in kinds for note in kind.notes()]
 
     def rows(self) -> Iterator[Sequence[str | None]]:
-        """The rows, as texts for COPY."""
+        """Yield the rows in COPY's text format."""
         for _, cells in self._table.rows():
             yield [kind.read(cells[place]) for place, kind in self._kept]
 
 
 def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Source:
-    """A file to load. `targets`: the table's columns, if it is there. Raises FileError."""
+    """Open a file for loading. `targets` are the table's columns, if it exists. Raises FileError."""
     if not file.is_file():
         raise FileError(f"there is no file {file}")
     try:
@@ -86,7 +86,7 @@ def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> 
 
 
 def _refuse_unused(file: Path, choices: Choices, used: Collection[str]) -> None:
-    """An option that chooses rows or changes values must not be ignored."""
+    """Reject options that select rows or change values but do not apply to this format, instead of ignoring them."""
     given = {"--skip": choices.skip, "--skip-last": choices.skip_last, "--null": choices.nulls, "--text": choices.texts}
     for option, value in {**given, "--skip-blanks": choices.keep_blanks is False}.items():
         if value and option not in used:

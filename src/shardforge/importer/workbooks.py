@@ -1,4 +1,4 @@
-"""The rows of a worksheet in an xlsx file, read by openpyxl."""
+"""Reads the rows of an xlsx worksheet with openpyxl."""
 
 from __future__ import annotations
 
@@ -25,14 +25,16 @@ from shardforge.importer.sheets import Row, Sheet
 _ESCAPE: Final = re.compile(
     r"_x([Dd][89ABab][0-9A-Fa-f]{2})__x([Dd][C-Fc-f][0-9A-Fa-f]{2})_|_x(?![Dd][89A-Fa-f]|0000)([0-9A-Fa-f]{4})_"
 )
-"""A character in UTF-16, as a workbook stores those that XML lacks. No text can hold NUL or half of a pair."""
+"""Matches a workbook's UTF-16 escape for a character that XML forbids, except NUL and unpaired surrogates."""
 
 
 class _Reader(ExcelReader):  # type: ignore[misc]
-    """Leaves the escapes in shared texts. openpyxl drops that of `_`, and what follows it then looks like another."""
+    """Keeps the escapes in shared strings. openpyxl unescapes `_`, which makes the text after it look like an
+    escape.
+    """
 
     def read_strings(self) -> None:
-        """Read the texts that cells name by a number."""
+        """Read the shared strings, which cells refer to by index."""
         part = self.package.find(SHARED_STRINGS)
         if part is None:
             return
@@ -44,7 +46,7 @@ class _Reader(ExcelReader):  # type: ignore[misc]
 
 
 def workbook_sheet(file: Path, choices: Choices) -> Sheet:
-    """The table in the chosen worksheet, or in the only one that holds anything. Raises FileError."""
+    """Return the table in the chosen worksheet, or in the only non-empty one. Raises FileError."""
     with _opened(file, results=False) as book:
         names = [sheet.title for sheet in book.worksheets if any(any(map(_holds, row)) for row in _cells(sheet))]
     listed = ", ".join(map(shown, names))
@@ -59,23 +61,23 @@ def workbook_sheet(file: Path, choices: Choices) -> Sheet:
 
 @contextmanager
 def _opened(file: Path, *, results: bool) -> Iterator[Any]:
-    """A workbook with its formulas, or with their saved results."""
+    """Open a workbook, with the cached results of its formulas if `results` is set."""
     try:
         with file.open("rb") as source:
-            with warnings.catch_warnings(action="ignore", category=UserWarning):  # of styles and drawings
+            with warnings.catch_warnings(action="ignore", category=UserWarning):  # about styles and drawings
                 reader = _Reader(source, read_only=True, data_only=results)
                 reader.read()
             with closing(reader.wb) as book:
                 yield book
     except FileError:
         raise
-    except Exception as error:  # openpyxl passes on whatever its readers of zip and XML raise
+    except Exception as error:  # openpyxl propagates any exception of its zip and XML readers
         hint = "Save it again as xlsx or CSV. If it is an archive, unpack it."
         raise FileError(f"{file.name} cannot be read as an xlsx workbook: {error}", hint) from error
 
 
 def _cells(sheet: Any) -> Iterator[Any]:
-    sheet.reset_dimensions()  # some programs state a wrong size, and openpyxl would stop there
+    sheet.reset_dimensions()  # some programs record a wrong size, at which openpyxl would stop
     yield from sheet.iter_rows()
 
 
@@ -97,11 +99,11 @@ def _rows(file: Path, name: str) -> Iterator[Row]:
                             f"{file.name}, cell {formula.coordinate}: the file has a formula without its result",
                             "Open the file in a spreadsheet program and save it again.",
                         )
-            for cell in cells:  # openpyxl puts this error in place of a number that is no date
+            for cell in cells:  # openpyxl substitutes this error for a number that is not a valid date
                 if cell.data_type == "e" and cell.value == "#VALUE!" and is_date_format(cell.number_format):
                     hint = "Correct the cell, or give it the format of a number."
                     raise FileError(
-                        f"{file.name}, cell {cell.coordinate}: it is formatted as a date, but is none", hint
+                        f"{file.name}, cell {cell.coordinate}: it is formatted as a date, but is not a valid date", hint
                     )
             yield line, [_text(cell) for cell in cells]
 

@@ -1,1 +1,1 @@
-"""This package counts what a node and its statements do. `adapters/` exports the counts as metrics and traces."""
+"""Counts the activity of a node and its statements. `adapters/` exports the counts as metrics and traces."""

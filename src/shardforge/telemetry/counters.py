@@ -1,6 +1,7 @@
-"""A node's metrics: plain counters and histograms, cheap enough for the hot path. No exporters.
+"""A node's metrics, as plain counters and histograms that are cheap enough for the hot path.
 
-Units are in the names; histograms are of seconds, cumulative on export as Prometheus wants them.
+Exporters live elsewhere. Each name includes its unit. Histograms measure seconds, and their buckets are made cumulative
+on export, as Prometheus requires.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from shardforge.telemetry.usage import DatabaseCounts
 from shardforge.telemetry.ways import ALL, ORDINARY, WayCount
 
 COMPILED: Final = not __file__.endswith(".py")
-"""Whether the hot modules, this one among them, run as C extensions (`hatch_build.py`)."""
+"""Whether the hot modules, including this one, run as C extensions (`hatch_build.py`)."""
 
 LATENCY_BOUNDS: Final[tuple[float, ...]] = (
     0.0001,
@@ -47,14 +48,14 @@ SAMPLES_MAX: Final = 3600 // SAMPLE_SECONDS + 1
 
 
 class Labelled(NamedTuple):
-    """One figure in several samples, told apart by the values of their labels."""
+    """A metric with several samples, keyed by their label values."""
 
     labels: tuple[str, ...]
     samples: Mapping[tuple[str, ...], float]
 
 
 class Histogram:
-    """Counts of observations by bucket; `counts[i]` are those <= LATENCY_BOUNDS[i], the last one the rest."""
+    """A latency histogram. `counts[i]` is the bucket up to LATENCY_BOUNDS[i], and the last bucket is unbounded."""
 
     __slots__ = ("counts", "total")
 
@@ -65,7 +66,7 @@ class Histogram:
     def observe(self, seconds: float) -> None:
         """Count one observation."""
         place = 0
-        for bound in LATENCY_BOUNDS:  # most are below the first ones
+        for bound in LATENCY_BOUNDS:  # a linear search, since most values fall in the first buckets
             if seconds <= bound:
                 break
             place += 1
@@ -74,23 +75,23 @@ class Histogram:
 
     @property
     def count(self) -> int:
-        """How many observations there are."""
+        """The number of observations."""
         return sum(self.counts)
 
 
 class Sample(NamedTuple):
-    """The counters of a process at one moment. Moments are numbered in steps of `SAMPLE_SECONDS` since 1970."""
+    """A snapshot of a process's counters. `moment` is the time since 1970, in units of `SAMPLE_SECONDS`."""
 
     moment: int
     connections: int
     commits: int
     errors: int
     latencies: list[int]
-    """The statements so far, by the buckets of a `Histogram`."""
+    """The number of statements so far in each `Histogram` bucket."""
 
 
 class LogTotals(NamedTuple):
-    """What was written to Raft logs."""
+    """Totals of the writes to Raft logs."""
 
     entries: int
     size: int
@@ -115,46 +116,46 @@ class Telemetry:
     statement_errors: dict[tuple[str, str], int] = field(default_factory=dict)
     """By statement kind and SQLSTATE."""
     statement_seconds: dict[str, Histogram] = field(default_factory=dict)
-    """By statement kind, successful ones."""
+    """The latency of successful statements, by statement kind."""
     statements: StatementTable = field(default_factory=StatementTable)
     samples: deque[Sample] = field(default_factory=deque)
-    """The readings of the last hour."""
+    """The samples of the last hour."""
     plan_cache_hits_total: int = 0
     plan_cache_misses_total: int = 0
     plan_cache_copies_total: int = 0
     plans_made_for: dict[str, int] = field(default_factory=dict)
     planning_seconds_for: dict[str, float] = field(default_factory=dict)
-    """The misses and their time, by the reason."""
+    """Plan cache misses and their planning time, by reason."""
     ways: dict[str, WayCount] = field(default_factory=lambda: {way: WayCount() for way in ALL})
     columnar_queries_total: int = 0
     bulk_jobs: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """Pieces of bulk work, by their kind and way."""
+    """Bulk jobs, by kind and execution path."""
     columnar_refused_for: dict[str, int] = field(default_factory=dict)
-    """Large queries that rows answered, by the reason."""
+    """Large queries that fell back to the row executor, by reason."""
     transactions_committed_total: int = 0
     transactions_rolled_back_total: int = 0
     databases: dict[int, DatabaseCounts] = field(default_factory=dict)
-    """By the oid of the database."""
+    """By database oid."""
     views_reset_us: dict[str, int] = field(default_factory=dict)
     """When pg_stat_reset_shared was last called, by its argument."""
     log_at_reset: LogTotals = NO_LOG
     on_connections: Callable[[int], None] | None = None
-    """Told the number of sessions whenever it changes."""
+    """Called with the number of sessions whenever it changes."""
 
     def count_connections(self, change: int) -> None:
-        """Sessions begin or end."""
+        """Adjust the session count by `change`."""
         self.connections += change
         if self.on_connections is not None:
             self.on_connections(self.connections)
 
     def count_ordinary_way(self, planned: str) -> None:
-        """A statement runs the ordinary way. If its plan has another way, that has declined it."""
+        """Count a statement on the general path, and a decline for the fast path that it was planned for, if any."""
         self.ways[ORDINARY].taken += 1
         if planned != ORDINARY:
             self.ways[planned].declined += 1
 
     def sample(self, moment: int) -> None:
-        """Keep a reading of the counters."""
+        """Record a snapshot of the counters."""
         histograms = list(self.statement_seconds.values())
         latencies = [sum([one.counts[place] for one in histograms]) for place in range(len(LATENCY_BOUNDS) + 1)]
         errors = sum(self.statement_errors.values())
@@ -163,35 +164,35 @@ class Telemetry:
             self.samples.popleft()
 
     def planned(self, reason: str, seconds: float) -> None:
-        """A statement had to be planned."""
+        """Count a plan cache miss and its planning time."""
         self.plan_cache_misses_total += 1
         reason = admitted(self.plans_made_for, reason, OTHER)
         self.plans_made_for[reason] = self.plans_made_for.get(reason, 0) + 1
         self.planning_seconds_for[reason] = self.planning_seconds_for.get(reason, 0.0) + seconds
 
     def columnar_refused(self, reason: str) -> None:
-        """Rows answer a large query."""
+        """Count a large query that fell back to the row executor."""
         reason = admitted(self.columnar_refused_for, reason, OTHER)
         self.columnar_refused_for[reason] = self.columnar_refused_for.get(reason, 0) + 1
 
     def committed(self, database: DatabaseCounts) -> None:
-        """A transaction was committed."""
+        """Count a commit."""
         self.transactions_committed_total += 1
         database.committed += 1
 
     def rolled_back(self, database: DatabaseCounts) -> None:
-        """A transaction was rolled back."""
+        """Count a rollback."""
         self.transactions_rolled_back_total += 1
         database.rolled_back += 1
 
     def statement_done(self, kind: str, seconds: float) -> None:
-        """A statement of `kind` succeeded."""
+        """Record the latency of a successful statement."""
         histogram = self.statement_seconds.get(kind)
         if histogram is None:
             histogram = self.statement_seconds.setdefault(admitted(self.statement_seconds, kind, OTHER), Histogram())
         histogram.observe(seconds)
 
     def statement_failed(self, kind: str, sqlstate: str, *, is_standard: bool) -> None:
-        """A statement of `kind` failed. Invented SQLSTATEs cannot crowd out the standard ones, which are few."""
+        """Count a failed statement. User-defined SQLSTATEs cannot crowd out the few standard ones."""
         key = admitted(self.statement_errors, (kind, sqlstate), (OTHER, sqlstate) if is_standard else (kind, OTHER))
         self.statement_errors[key] = self.statement_errors.get(key, 0) + 1

@@ -1,10 +1,10 @@
-"""What a node reports of its background jobs."""
+"""Defines the status that a node reports for its background jobs."""
 
 import msgspec
 
 
 class JobStatus(msgspec.Struct, array_like=True):
-    """All jobs of one name, since their node started. Times are by its wall clock, and 0 means never."""
+    """The status of all jobs with one name since the node started. Times are wall-clock, and 0 means never."""
 
     name: str
     lifetime: str

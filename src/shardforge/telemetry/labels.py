@@ -1,4 +1,4 @@
-"""Bounds the series of a metric, because users choose some label values: SQLSTATEs, and names of their objects."""
+"""Limits the cardinality of metrics, since users control some label values, such as SQLSTATEs and object names."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Final
 
 SERIES_MAX: Final = 200
 OTHER: Final = "other"
-"""The label value under which a full metric adds up its further series."""
+"""The label value that aggregates all series beyond the limit."""
 _IDS: Final = frozenset(("shard", "node", "source", "target"))
-"""Labels whose values are the cluster's own shards and nodes. Alerts need each of them."""
+"""Labels that identify shards and nodes. They are not limited, because alerts need every series."""
 
 
 def admitted[Key](series: Collection[Key], key: Key, overflow: Key) -> Key:
-    """The key under which a metric counts: its own if it has that series or room for it, and else `overflow`."""
+    """Return `key` if that series exists or there is room for it, and `overflow` otherwise."""
     return key if key in series or len(series) < SERIES_MAX else overflow
 
 
 def exported(labels: Collection[str], samples: Mapping[tuple[str, ...], float]) -> dict[tuple[str, ...], float]:
-    """The series of a metric that is computed at each scrape, in order."""
+    """Return the sorted series of a metric that is computed at each scrape, within the cardinality limit."""
     ordered = dict(sorted(samples.items()))
     if _IDS.issuperset(labels):
         return ordered

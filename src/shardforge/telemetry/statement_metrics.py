@@ -1,6 +1,6 @@
-"""The metrics of statements, as processes send them to each other.
+"""Per-statement metrics, in the form that processes send to each other.
 
-This module is not compiled: mypyc drops the types of nested tuples, by which messages are read.
+This module is not compiled, because mypyc drops the type annotations of nested tuples, which decoding needs.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class Identity(NamedTuple):
-    """Statements are counted together if they agree in these."""
+    """The key by which statements are grouped."""
 
     user: str
     database: str
@@ -18,7 +18,7 @@ class Identity(NamedTuple):
 
 
 class StatementMetrics(NamedTuple):
-    """What is known of the runs of one statement. Times are in seconds."""
+    """The aggregated metrics of one statement's executions. Times are in seconds."""
 
     identity: Identity
     text: str
@@ -33,43 +33,43 @@ class StatementMetrics(NamedTuple):
 
     @property
     def deviation(self) -> float:
-        """The standard deviation of the times."""
+        """The standard deviation of the execution times."""
         mean = self.total / self.calls
         return float(max(0.0, self.squares / self.calls - mean * mean) ** 0.5)
 
 
 class Example(NamedTuple):
-    """One run of a statement as its client sent it, from which it can be planned again. Nobody is shown its text."""
+    """One execution of a statement as its client sent it, kept for replanning. Its text is never shown."""
 
     text: str
     settings: dict[str, str]
-    """Those on which the meaning of its text depends."""
+    """The settings that affect the meaning of its text."""
     parameter_types: tuple[int, ...]
 
 
 class Work(NamedTuple):
-    """What the runs of one statement have done in some time."""
+    """The work done by one statement's executions over some period."""
 
     calls: int = 0
     rows: int = 0
     keys: int = 0
-    """The keys of tables and indexes that they have read."""
+    """The number of table and index keys read."""
     seconds: float = 0.0
 
     @property
     def keys_per_row(self) -> float:
-        """A call without rows counts as one row, because it has an answer too."""
+        """Keys read per row. A call that returns no rows counts as one row, since that is a result too."""
         return self.keys / max(self.rows, self.calls)
 
     def plus(self, other: Work) -> Work:
-        """The work of both."""
+        """Return the sum of both."""
         return Work(
             self.calls + other.calls, self.rows + other.rows, self.keys + other.keys, self.seconds + other.seconds
         )
 
 
 class Counted(NamedTuple):
-    """The metrics of one process, or of all."""
+    """The statement metrics of one process, or of all processes."""
 
     statements: list[StatementMetrics]
     evictions: int
@@ -77,7 +77,7 @@ class Counted(NamedTuple):
 
 
 def summed(metrics: Iterable[StatementMetrics]) -> list[StatementMetrics]:
-    """One sum for each statement, of the metrics of several processes."""
+    """Merge the metrics of several processes into one entry per statement."""
     found: dict[Identity, StatementMetrics] = {}
     for one in metrics:
         before = found.get(one.identity)

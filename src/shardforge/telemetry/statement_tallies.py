@@ -1,7 +1,8 @@
-"""A process's running counts by statement, of which pg_stat_statements shows the sums over all processes.
+"""A process's cumulative counters per statement. pg_stat_statements shows their sums over all processes.
 
-A plan remembers its `Tally`, so a statement that ran before costs a few additions and no look-up.
-Statements know nothing of time windows. Once a minute each tally notes its counts, and a window subtracts such a mark.
+A plan keeps a reference to its `Tally`, so a repeated statement costs a few additions and no lookup. Time windows add
+nothing to that cost: once a minute each tally saves a snapshot of its counters, called a *mark*, and a window's value
+is the current count minus a mark.
 """
 
 from __future__ import annotations
@@ -13,18 +14,18 @@ from shardforge.telemetry.statement_metrics import Example, Identity, StatementM
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
 EXAMPLES_SIZE_MAX: Final = 8 << 20
-"""The size of a process's examples together, in characters. Beyond it, the largest are dropped."""
+"""The maximum total size of a process's examples, in characters. Above it, the largest are evicted."""
 _TYPE_SIZE: Final = 40
-"""The bytes of an oid in a tuple. A short statement may declare 65,535 parameters."""
+"""The memory of one oid in a tuple. It counts because a short statement can declare 65,535 parameters."""
 WINDOW_MINUTES_MAX: Final = 60
 _EXACT_MINUTES: Final = 5
 _STEP_MINUTES: Final = 10
-"""A window of more than `_EXACT_MINUTES` begins at a multiple of this, so that a tally keeps at most 13 marks."""
+"""A window longer than `_EXACT_MINUTES` starts at a multiple of this, so that a tally keeps at most 13 marks."""
 _NO_MARK: Final = (0, 0, 0, 0, 0.0)
 
 
 def _start_of(window: int, minute: int) -> int:
-    """The minute with which a window of some minutes begins, if it ends in `minute`."""
+    """Return the first minute of a window of `window` minutes that ends in `minute`."""
     start = minute - window
     return start if window <= _EXACT_MINUTES else start - start % _STEP_MINUTES
 
@@ -36,7 +37,7 @@ def _may_start(first: int, last: int, minute: int) -> bool:
 
 
 class Tally:
-    """The running count of one statement. Its identity has the oid of the role, because a name may pass to another."""
+    """The cumulative counters of one statement. Its identity uses the role's oid, because names can be reused."""
 
     def __init__(self, identity: Identity, text: str, search_path: str) -> None:
         self.identity = identity
@@ -46,25 +47,28 @@ class Tally:
         self.example: Example | None = None
         self.example_size = 0
         self.dropped = False
-        """Whether the table has let go of it: plans then look again."""
+        """Whether it was removed from the table. Plans must then look their tally up again."""
         self.calls = 0
         self.rows = 0
         self.keys = 0
         self.by_key = False
-        """Whether it finds its one row by a key. The fast paths do not count that key, so each row stands for one."""
+        """Whether the statement finds one row by key.
+
+        The fast paths do not count that key, so each row counts as one.
+        """
         self.total = 0.0
         self.squares = 0.0
         self.least = 0.0
         self.most = 0.0
         self.misses: dict[str, int] = {}
-        """How often it was planned, by the reason."""
+        """How often it was planned, by reason."""
         self.marks: list[tuple[int, int, int, int, float]] = []
-        """Each has a minute, and the fields of `Work` as they were when it began. It holds until the next mark."""
+        """Each mark is a minute and the `Work` fields at the start of that minute. It is valid until the next mark."""
         self._tag = ""
         self._tag_rows = 0
 
     def count(self, seconds: float, tag: str, keys: int) -> None:
-        """The statement has read this number of keys, and has ended with this command tag."""
+        """Record one execution, which read `keys` keys and ended with the command tag `tag`."""
         if tag != self._tag:
             last = tag.rpartition(" ")[2]
             self._tag, self._tag_rows = tag, int(last) if last.isdecimal() else 0
@@ -79,12 +83,14 @@ class Tally:
         self.squares += seconds * seconds
 
     def metrics(self) -> StatementMetrics:
-        """The count as of now."""
+        """Return a snapshot of the counters."""
         times = self.total, self.squares, self.least, self.most
         return StatementMetrics(self.identity, self.text, self.search_path, self.calls, self.rows, *times)
 
     def mark(self, minute: int) -> None:
-        """A minute begins. Note the counts if they have changed, and drop the marks that no window needs."""
+        """At the start of a minute, add a mark if the counters have changed, and drop the marks that no
+        window needs.
+        """
         marks = self.marks
         if self.calls != (marks[-1] if marks else _NO_MARK)[1]:
             marks.append((minute, self.calls, self.rows, self._keys(), self.total))
@@ -93,7 +99,7 @@ class Tally:
                     del marks[place]
 
     def work(self, window: int, minute: int) -> Work:
-        """The work in `minute` and the `window` of minutes before it. With a window of 0, all its work."""
+        """Return the work done in `minute` and the `window` minutes before it, or all work if `window` is 0."""
         before, start = _NO_MARK, _start_of(window, minute)
         for mark in self.marks:
             if window and mark[0] <= start:
@@ -105,19 +111,19 @@ class Tally:
 
 
 class StatementTable:
-    """The tallies of one process. Beyond `STATEMENTS_MAX`, those that were called least go."""
+    """The tallies of one process. Above `STATEMENTS_MAX`, the least-called ones are evicted."""
 
     def __init__(self) -> None:
         self.tallies: dict[Identity, Tally] = {}
         self._examples_size = 0
         self.evictions = 0
         self.reset_us = 0
-        """When all were last dropped on request, in microseconds since 1970."""
+        """When the table was last reset on request, in microseconds since 1970."""
         self.minute = 0
-        """The present minute, by the monotonic clock."""
+        """The current minute, on the monotonic clock."""
 
     def tally(self, identity: Identity, text: str, search_path: str) -> Tally:
-        """The tally of a statement, a new one at its first run."""
+        """Return the tally of a statement, creating it on the first execution."""
         found = self.tallies.get(identity)
         if found is None:
             if len(self.tallies) >= STATEMENTS_MAX:
@@ -143,7 +149,7 @@ class StatementTable:
         tally.example, tally.example_size = example, size
 
     def drop(self, tallies: list[Tally]) -> None:
-        """Forget these."""
+        """Remove these tallies from the table."""
         for tally in tallies:
             tally.dropped = True
             self._set_example(tally, None, 0)

@@ -1,6 +1,6 @@
 """Usage counters of tables, indexes and databases, for pg_stat_user_tables, pg_stat_database and similar views.
 
-As in PostgreSQL, changes of transactions that were rolled back count too.
+As in PostgreSQL, changes made by rolled-back transactions are counted too.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ _DAMAGE: Final = "XX001"
 
 
 class Counts:
-    """The counters of one table or index. A table counts its full scans, an index the scans that it narrows."""
+    """The counters of one table or index. A table counts its full scans, and an index counts its index scans."""
 
     __slots__ = ("deleted", "inserted", "rows_read", "scans", "updated")
 
@@ -24,7 +24,7 @@ class Counts:
         self.deleted = 0
 
     def reset(self) -> None:
-        """Begin at 0 again. Running scans keep this object, so it is not replaced."""
+        """Reset the counters in place, because running scans hold a reference to this object."""
         self.scans = self.rows_read = self.inserted = self.updated = self.deleted = 0
 
     def values(self) -> tuple[int, int, int, int, int]:
@@ -32,7 +32,7 @@ class Counts:
         return self.scans, self.rows_read, self.inserted, self.updated, self.deleted
 
     def count_lookup(self, value: bytes | None) -> None:
-        """A key was looked up, and had this value."""
+        """Count a key lookup that found `value`."""
         self.scans += 1
         if value is not None:
             self.rows_read += 1
@@ -47,7 +47,7 @@ class Usage:
         self.counts: dict[int, Counts] = {}
 
     def of(self, oid: int) -> Counts:
-        """The counters of a table or index, to be read or added to."""
+        """Return the counters of a table or index, creating them if needed."""
         found = self.counts.get(oid)
         if found is None:
             found = self.counts[oid] = Counts()
@@ -55,13 +55,13 @@ class Usage:
 
 
 class DatabaseCounts:
-    """What the sessions of one process have done in one database. Moments are microseconds since 1970."""
+    """The activity of one process's sessions in one database. Timestamps are microseconds since 1970."""
 
     def __init__(self) -> None:
         self.reset(0)
 
     def reset(self, now_us: int) -> None:
-        """Begin at 0 again. Sessions keep this object, so it is not replaced."""
+        """Reset the counters in place, because sessions hold a reference to this object."""
         self.reset_us: int = now_us
         self.committed: int = 0
         self.rolled_back: int = 0
@@ -75,12 +75,12 @@ class DatabaseCounts:
         self.sessions_fatal: int = 0
         self.sessions_killed: int = 0
         self.session_us: int = 0
-        """The time of the sessions that have ended."""
+        """The total duration of the sessions that have ended."""
         self.active_us: int = 0
         self.idle_in_transaction_us: int = 0
 
     def count_failure(self, sqlstate: str, now_us: int) -> None:
-        """A statement has failed, whether or not a routine catches the error."""
+        """Count a failed statement, whether or not a routine catches the error."""
         if sqlstate == _DEADLOCK:
             self.deadlocks += 1
         elif sqlstate == _DAMAGE:
@@ -88,5 +88,5 @@ class DatabaseCounts:
             self.last_damage_us = now_us
 
     def time_since(self, started_us: int, now_us: int) -> int:
-        """How much of a session's time counts: the part after the last reset."""
+        """Return the part of a session's duration that lies after the last reset."""
         return max(now_us - max(started_us, self.reset_us), 0)

@@ -1,4 +1,8 @@
-"""The ways in which a statement can run, by the names that EXPLAIN and the metrics give them."""
+"""Names the execution paths (*ways*) of a statement, as they appear in EXPLAIN and in metrics.
+
+`ORDINARY` is the general path, and the others are fast paths. A fast path *declines* a statement that it cannot finish,
+which then runs on the general path.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ ORDINARY: Final = "ordinary"
 READ_BY_KEY: Final = "read_by_key"
 SHORT_QUERY: Final = "short_query"
 ONE_ROW: Final = "one_row"
-# A plan has one of the ways above. A session may choose one of those below, depending on where the rows are led.
+# A plan has one of the paths above. A session can choose one of those below, depending on where the rows' leader is.
 PARKED_READ: Final = "parked_read"
 PARKED_QUERY: Final = "parked_query"
 ROUTED_QUERY: Final = "routed_query"
@@ -29,7 +33,7 @@ ALL: Final = (
 
 
 class WayCount:
-    """How many statements have taken one way, and how many it has declined."""
+    """How many statements one execution path has taken, and how many it has declined."""
 
     def __init__(self) -> None:
         self.taken = 0

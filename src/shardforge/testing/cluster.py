@@ -1,11 +1,11 @@
-"""Running nodes in this process, reached by any PostgreSQL driver: for tests of applications, and of what they survive.
+"""An in-process cluster that any PostgreSQL driver can connect to, for testing applications under faults.
 
     with shardforge.testing.cluster(nodes=3) as cluster:
         with psycopg.connect(cluster.dsn) as connection: ...
         cluster.kill(cluster.serving)
 
-The nodes run on an event loop in a thread of their own, over the memory engine and real sockets on loopback. A killed
-node loses what it had not made durable, as a crash does, and finds the rest when it is started again.
+The nodes run on an event loop in a separate thread, with the memory engine and real loopback sockets. A killed node
+loses the data that was not yet durable, as in a crash, and recovers the rest when it restarts.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ POLL_SECONDS = 0.01
 
 
 class Cluster:
-    """Nodes by id, counted from 1. Made by `cluster`."""
+    """An in-process test cluster, created by `cluster`. Node ids start at 1."""
 
     def __init__(self, nodes: int, config: Config) -> None:
         unpatched.require_threads()
@@ -53,23 +53,23 @@ class Cluster:
         self._secret = new_secret()
         OWN_SECRETS.update(dict.fromkeys(addresses.values(), self._secret))
         self._running: dict[int, Node] = {}
-        self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
+        self._loop = uvloop.new_event_loop()  # its timers ignore Python's clocks, which tests may freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
         start_with_deep_stack(self._thread)
 
     def _do[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(READY_SECONDS)
 
-    # ---- where it is -----------------------------------------------------------------------------
+    # ---- addresses -------------------------------------------------------------------------------
 
     @property
     def password(self) -> str:
-        """The cluster's secret, which suits every role. Connection strings and URLs carry it."""
+        """The cluster's secret, which works as the password of every role. Connection strings and URLs include it."""
         return self._secret
 
     @property
     def dsn(self) -> str:
-        """A connection string with every node: the driver takes the first that answers."""
+        """A connection string that lists every node. The driver uses the first one that responds."""
         hosts = ",".join("127.0.0.1" for _ in self._ports)
         ports = ",".join(map(str, self._ports.values()))
         return (
@@ -78,11 +78,11 @@ class Cluster:
         )
 
     def url(self, database: str = "shardforge") -> str:
-        """A URL with every node, which SQLAlchemy, asyncpg and psycopg take.
+        """Return a URL that lists every node, in a form that SQLAlchemy, asyncpg and psycopg accept.
 
-        Its user name carries the secret too, for settings that take only the host, the port and the user from it.
+        The user name also contains the secret, for frameworks that take only the host, port and user from a URL.
         """
-        # SQLAlchemy takes several hosts only as parameters, and asyncpg knows no connect_timeout.
+        # SQLAlchemy accepts several hosts only as query parameters, and asyncpg does not support connect_timeout.
         hosts = ",".join("127.0.0.1" for _ in self._ports)
         ports = ",".join(map(str, self._ports.values()))
         path = quote(database, safe="")
@@ -90,21 +90,21 @@ class Cluster:
         return f"postgresql://{login}@/{path}?host={hosts}&port={ports}&target_session_attrs=read-write"
 
     def node_dsn(self, node: int) -> str:
-        """A connection string with one node."""
+        """Return a connection string for one node."""
         return f"host=127.0.0.1 port={self._ports[node]} user=shardforge password={self._secret} dbname=shardforge"
 
     def node_address(self, node: int) -> str:
-        """Where one node is, as "host:port", for `shardforge.client`. In this process, that needs no password."""
+        """Return one node's "host:port", for `shardforge.client`, which needs no password within this process."""
         return f"127.0.0.1:{self._ports[node]}"
 
     @property
     def nodes(self) -> list[int]:
-        """The ids of the nodes that run."""
+        """The ids of the running nodes."""
         return sorted(self._running)
 
     @property
     def serving(self) -> int:
-        """The id of the controller, awaited: never one that a partition cut off. Raises TimeoutError."""
+        """The controller's node id. Waits for one, and never returns a partitioned-off node. Raises TimeoutError."""
         return self._do(self._serving())
 
     async def _serving(self) -> int:
@@ -115,17 +115,17 @@ class Cluster:
                         return number
                 await unpatched.sleep(POLL_SECONDS)
 
-    # ---- what happens to it ----------------------------------------------------------------------
+    # ---- faults and lifecycle --------------------------------------------------------------------
 
     def start(self, node: int) -> None:
-        """Start a node, or start one again that was killed or stopped."""
+        """Start a node, or restart one that was killed or stopped."""
         self._do(self._start(node))
 
     restart = start
 
     async def _start(self, number: int) -> None:
-        if number in self._running:  # both would get the port
-            raise NetworkError(f"node {number} is running already", "08006")
+        if number in self._running:  # SO_REUSEPORT would let both bind the port
+            raise NetworkError(f"node {number} is already running", "08006")
         config = replace(
             self._config,
             cluster=replace(self._config.cluster, node_id=number, bind_address=self.node_address(number)),
@@ -142,25 +142,25 @@ class Cluster:
         self._running[number] = node
 
     def stop(self, node: int) -> None:
-        """Stop a node as SIGTERM does: it hands its leaderships over."""
+        """Stop a node gracefully, as SIGTERM does. It transfers its shard leaderships first."""
         self._do(self._running.pop(node).stop())
 
     def kill(self, node: int) -> None:
-        """Stop a node as kill -9 does: what it had not made durable is lost."""
+        """Stop a node abruptly, as kill -9 does. Data that was not yet durable is lost."""
         self._do(self._running.pop(node).kill())
         self._disks[node] = self._disks[node].after_crash()
 
     def partition(self, *sides: set[int]) -> None:
-        """Let no node talk to one of another side; those not named are one more. Clients reach all of them."""
+        """Partition the network into `sides`. Unlisted nodes form one more side. Clients still reach every node."""
         rest = set(self._ports) - set().union(*sides)
         self._loop.call_soon_threadsafe(self._cuts.partition, [*sides, rest])
 
     def heal(self) -> None:
-        """Let all nodes talk again."""
+        """End the network partition."""
         self._loop.call_soon_threadsafe(self._cuts.heal)
 
     def close(self) -> None:
-        """Stop everything."""
+        """Stop all nodes and release their ports."""
         for node in self._ports:
             OWN_SECRETS.pop(self.node_address(node), None)
         for node in self.nodes:
@@ -173,9 +173,10 @@ class Cluster:
 
 @contextmanager
 def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
-    """A new cluster with this number of nodes, serving; stopped at the end. Raises DatabaseError, TimeoutError.
+    """Start a cluster, wait until it is serving, and stop it on exit. Raises DatabaseError, TimeoutError.
 
-    Without a `config`, only ANALYZE makes statistics, so that no plan depends on timing.
+    Without a `config`, automatic statistics are off and only ANALYZE collects them, so that plans do not depend on
+    timing.
     """
     made = Cluster(nodes, config or replace(Config(), sql=replace(Config().sql, auto_analyze=False)))
     try:
@@ -187,7 +188,7 @@ def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
 
 
 def _holds_lease(node: Node) -> bool:
-    """Whether no other node can be the controller: one that was cut off takes a moment longer to find that out."""
+    """Whether the node is certainly the only controller. A partitioned controller takes a while to step down."""
     return bool(node.services.authority.leased_term())
 
 

@@ -1,4 +1,4 @@
-"""The nodes' real network, with cuts: what a partition between them loses is lost here."""
+"""Wraps the nodes' real network to simulate partitions, by dropping the messages that would cross one."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class Cuts:
         self._side: dict[int, int] = {}
 
     def partition(self, sides: Sequence[set[int]]) -> None:
-        """Put nodes on sides that do not reach each other."""
+        """Assign the nodes to sides that cannot reach each other."""
         self._side = {node: number for number, side in enumerate(sides) for node in side}
 
     def heal(self) -> None:
-        """Let all reach all."""
+        """Remove the partition."""
         self._side = {}
 
     def apart(self, one: NodeId, other: NodeId) -> bool:
@@ -32,28 +32,28 @@ class Cuts:
 
 
 class CuttableNetwork(PeerNetwork):
-    """A node's network under the cuts of its cluster."""
+    """A node's network, subject to its cluster's partition."""
 
     def __init__(self, cuts: Cuts, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._cuts = cuts
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame, unless there is a cut."""
+        """Send a frame, unless it would cross the partition."""
         if not self._cuts.apart(self.node, node):
             super().send(node, frame)
 
     def is_clear(self, node: NodeId) -> bool:
-        """No frame passes a cut."""
+        """A link across the partition is never clear."""
         return not self._cuts.apart(self.node, node) and super().is_clear(node)
 
     def take_frame(self, node: NodeId, frame: bytes) -> None:
-        """Take a frame, unless there is a cut by now."""
+        """Receive a frame, unless the sender is now across the partition."""
         if not self._cuts.apart(self.node, node):
             super().take_frame(node, frame)
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
-        """Call, unless there is a cut."""
+        """Make a call, unless it would cross the partition."""
         if self._cuts.apart(self.node, node):
             return refused(_cut_off(node))
         return super().call(node, method, body, seconds)

@@ -1,7 +1,7 @@
-"""A pytest plugin: `-p shardforge.testing.plugin`, or `pytest_plugins = ["shardforge.testing.plugin"]`.
+"""A pytest plugin. Enable it with `-p shardforge.testing.plugin` or `pytest_plugins = ["shardforge.testing.plugin"]`.
 
-`shardforge_cluster` is one cluster of three nodes for the whole test run; `shardforge_db` is the connection string of a
-database that is made for one test and dropped after it. `shardforge_url` is the URL of the same database.
+`shardforge_cluster` is a three-node cluster shared by the whole test run. `shardforge_db` is the connection string of a
+database that is created for one test and dropped afterwards. `shardforge_url` is the URL of the same database.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def shardforge_cluster() -> Iterator[Cluster]:
-    """A fixture: one cluster of three nodes for the whole run."""
+    """Fixture: a three-node cluster shared by the whole test run."""
     with cluster(nodes=3) as made:
         yield made
 
 
 @pytest.fixture
 def shardforge_db(shardforge_cluster: Cluster) -> Iterator[str]:
-    """A fixture: libpq's connection string of a fresh database. After the test, its sessions end and it is dropped."""
+    """Fixture: the libpq connection string of a new database, which is force-dropped after the test."""
     name = f"test_{next(_numbers)}"
     with psycopg.connect(shardforge_cluster.dsn, autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name}".encode())
@@ -38,5 +38,5 @@ def shardforge_db(shardforge_cluster: Cluster) -> Iterator[str]:
 
 @pytest.fixture
 def shardforge_url(shardforge_cluster: Cluster, shardforge_db: str) -> str:
-    """A fixture: the URL of the database of `shardforge_db`."""
+    """Fixture: the URL of the `shardforge_db` database."""
     return shardforge_cluster.url(str(conninfo_to_dict(shardforge_db)["dbname"]))

@@ -53,7 +53,7 @@ def test_a_replica_is_moved_by_hand_while_clients_work(grown: Spread) -> None:
     move = ("move", "--shard", str(shard["id"]), "--from", str(source), "--to", str(target))
     done = shard_command(grown, *move)
     assert done.returncode == 0, done.stderr
-    assert f"shard {shard['id']} is on node {target}" in done.stdout
+    assert f"shard {shard['id']} was moved from node {source} to node {target}" in done.stdout
     after = shard_of(grown, shard["id"])
     assert set(after["voters"]) == set(shard["voters"]) - {source} | {target}
     again = shard_command(grown, *move)
@@ -70,6 +70,6 @@ def test_shards_are_scattered_by_hand_and_nothing_is_lost(grown: Spread) -> None
     assert 'relation "public.none" does not exist' in refused.stderr
     done = shard_command(grown, "scatter", "--table", "big")
     assert done.returncode == 0, done.stderr
-    assert "replicas move" in done.stdout
+    assert "replicas and transferring" in done.stdout
     done = shard_command(grown, "scatter")
     assert done.returncode == 0, done.stderr

@@ -161,9 +161,9 @@ def test_an_object_store_holds_encrypted_backups(fresh: ServerProcess, other: Se
         with fresh.connect() as connection:
             connection.execute("DELETE FROM t WHERE i > 900")
         made = shardforge("backup", "create", place, "--key-file", key, *host(fresh), settings=settings)
-        assert "what has changed" in made
+        assert "changes only" in made
         assert "encrypted" in shardforge("backup", "list", place, settings=settings, code=2)
-        assert shardforge("backup", "verify", place, "--key-file", key, settings=settings).count("whole") == 2
+        assert shardforge("backup", "verify", place, "--key-file", key, settings=settings).count("intact") == 2
         shardforge("restore", place, "--key-file", key, *host(other), settings=settings)
     finally:
         store.terminate()

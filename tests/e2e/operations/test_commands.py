@@ -37,14 +37,14 @@ def test_a_shard_is_split_merged_moved_and_scattered_by_hand(tmp_path: Path) -> 
             connection.execute("CREATE TABLE t AS SELECT generate_series(1, 1000) AS id")
         assert shard("split", "--shard", 1) == "shard 1 is split: the upper part is shard 2\n"
         until(lambda: len(shards_of(cluster)) == 2)
-        assert shard("merge", "--shard", 1) == "shard 2 is a part of shard 1 now\n"
+        assert shard("merge", "--shard", 1) == "shard 2 was merged into shard 1\n"
         until(lambda: len(shards_of(cluster)) == 1)
         cluster.settle()
         voters = set(shards_of(cluster)[0]["voters"])
         source, target = max(voters), min(set(cluster.nodes) - voters)
-        assert f"is on node {target}," in shard("move", "--shard", 1, "--from", source, "--to", target)
+        assert f"to node {target}\n" in shard("move", "--shard", 1, "--from", source, "--to", target)
         until(lambda: set(shards_of(cluster)[0]["voters"]) == voters ^ {source, target})
-        assert "leaderships are handed over" in shard("scatter", "--table", "t")
+        assert "leaderships; see" in shard("scatter", "--table", "t")
         with cluster.connect() as connection:
             assert connection.execute("SELECT count(DISTINCT id) FROM t").fetchone() == (1000,)
         keys = {output_of(command("cluster", "key", "--data-dir", node.data)) for node in cluster.nodes.values()}

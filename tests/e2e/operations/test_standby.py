@@ -167,7 +167,7 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     assert "the writes are stopped" in command_at(first, "standby", "demote").stderr
     assert "has taken over this cluster" in command_at(first, "standby", "promote").stderr
     assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
-    assert command_at(first, "standby", "promote", "--force").stdout == "the cluster takes writes\n"
+    assert command_at(first, "standby", "promote", "--force").stdout == "the cluster accepts writes\n"
 
 
 def test_a_delayed_standby_says_what_its_promotion_waits_for_and_is_promoted_now(regions: Regions) -> None:
@@ -189,11 +189,11 @@ def test_a_delayed_standby_says_what_its_promotion_waits_for_and_is_promoted_now
             until(lambda: errors.exists() and "promote --now" in errors.read_text())
             done = command_at(second, "standby", "promote", "--now")
             assert waiting.wait(END_SECONDS_MAX) == 2, "it has not accepted the loss of the later commits"
-            assert "is promoted all the same" in errors.read_text()
+            assert "was promoted anyway" in errors.read_text()
         finally:
             waiting.kill()
             waiting.stdout.close()
-    assert "the cluster takes writes" in done.stdout
+    assert "the cluster accepts writes" in done.stdout
     assert "may have later commits" in done.stderr
     rows(second, "DELETE FROM sale")  # the table is still there
 
@@ -209,7 +209,7 @@ def test_only_a_superuser_changes_the_role(fresh: ServerProcess, tmp_path: Path)
             refused = command("standby", *words, *host, "--user", "clerk", settings={"PGPASSWORD": "secret"})
             assert "must be superuser" in refused.stderr
         assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(False,)]
-        assert "takes no writes" in command("standby", *demote, *host, settings={"PGPASSWORD": "right"}).stdout
+        assert "is read-only" in command("standby", *demote, *host, settings={"PGPASSWORD": "right"}).stdout
         assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
 
 
@@ -256,6 +256,6 @@ def test_any_node_demotes_the_whole_cluster(tmp_path: Path, monkeypatch: pytest.
                 client.execute("INSERT INTO sale VALUES (1)")
             assert refused.value.sqlstate == "25006"
             assert "demoted" in command("cluster", "status", *host).stdout
-            assert command("standby", "promote", *host).stdout == "the cluster takes writes\n"
+            assert command("standby", "promote", *host).stdout == "the cluster accepts writes\n"
             connection.execute("INSERT INTO sale VALUES (1)")
             assert connection.info.parameter_status("in_hot_standby") == "off"

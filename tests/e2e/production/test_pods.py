@@ -33,7 +33,10 @@ def prepare_stop(node: ServerProcess, *options: str) -> int:
 def test_an_address_without_a_node_is_named_so_that_it_does_not_pass_for_leave_to_stop() -> None:
     address = f"127.0.0.1:{free_port()}"
     done = command("cluster", "prepare-stop", "--check", settings={"SHARDFORGE_CLUSTER_BIND_ADDRESS": address})
-    assert (done.returncode, done.stderr) == (0, f"no node listens at {address}, so there is none to wait for\n")
+    assert (done.returncode, done.stderr) == (
+        0,
+        f"no node is listening on {address}, so there is nothing to wait for\n",
+    )
 
 
 def test_a_machine_renews_its_certificates_leaves_and_comes_back_with_its_volume(tmp_path: Path) -> None:

@@ -82,7 +82,7 @@ def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh)
         assert "Nothing was changed" in typed(move, programs, 2)
         assert not old.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots").fetchall()
         old.execute("DROP FOREIGN DATA WRAPPER elsewhere")
-        assert "The changes follow" in typed(move, programs)
+        assert "Changes are now being replicated" in typed(move, programs)
         old.execute(MEANWHILE)
         with psycopg.connect(target, autocommit=True) as new:
             new.execute("UPDATE shop.orders SET at = at + '1 s' WHERE id = 20")
@@ -106,7 +106,7 @@ def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh)
     assert equal(source, target)
     with psycopg.connect(source, autocommit=True) as old:
         assert old.execute("INSERT INTO shop.orders DEFAULT VALUES RETURNING id").fetchone() == (25,)
-        assert "gone back before" in typed([*back, "--copy-again", "*"], programs)
+        assert "already rolled back" in typed([*back, "--copy-again", "*"], programs)
         assert "has gone back" in typed(switch, programs, 2)
         assert old.execute("SELECT max(id), (TABLE shop.total) FROM shop.orders").fetchone() == (25, 25)
 

@@ -77,7 +77,7 @@ def test_sources_override_in_order(tmp_path: Path) -> None:
         ("[replication]\nfactor = 2\n", ["replication.factor = 2", "odd"]),
         ("[replication]\nfactor = 4\n", ["replication.factor = 4", "odd"]),
         ('[security]\ntls_key = "x"\n', ["tls_certificate", "both or neither"]),
-        ("stray = 1\n", ["stands outside a section"]),
+        ("stray = 1\n", ["is outside any section"]),
         ("[sql\n", ["not valid TOML"]),
     ],
 )

@@ -41,13 +41,13 @@ def test_the_first_rule_that_fits_decides(host, tls, user, groups, database, met
     ("rules", "said"),
     [
         ("host all all all trust\nhost all all", "line 2: expected a type"),
-        ("host all all example.com trust", "no address"),
-        ("host all all all ldap", "no method"),
+        ("host all all example.com trust", "not an address"),
+        ("host all all all ldap", "not a supported method"),
         ("host all all all cert", "only a hostssl rule"),
-        ("hostssl all all all trust map=x", "no option"),
+        ("hostssl all all all trust map=x", "not a supported option"),
         ("host all @admins all trust", "from a file"),
         ('host all "open all trust', "expected a type"),
-        ("local all all trust", "nobody could log in"),
+        ("local all all trust", "every login would be refused"),
     ],
 )
 def test_a_rule_that_cannot_be_kept_is_refused(rules, said):

@@ -225,7 +225,7 @@ def test_a_note_names_the_value_that_keeps_a_column_text(saved):
 
 def test_options_decide_about_centuries_nulls_and_texts(saved):
     file = saved("Born,land,n\n14.03.65,NA,NaN\n02.11.12,-,1.5\n")
-    assert 'line 2: "14.03.65" in column "born" does not say its century' in refusal(file)
+    assert 'line 2: "14.03.65" in column "born" has a two-digit year' in refusal(file)
     assert rows(file, years_from=1950) == [["1965-03-14", "NA", "NaN"], ["2012-11-02", "-", "1.5"]]
     assert rows(file, texts=["Born"], nulls=["-"]) == [["14.03.65", "NA", "NaN"], ["02.11.12", None, "1.5"]]
     assert 'has no column "bron"' in refusal(file, texts=["bron"])
@@ -326,7 +326,7 @@ def test_a_title_that_may_be_data_is_a_loss(saved, content, header, option):
 def test_a_file_that_changes_between_the_passes_is_refused(saved):
     source = opened(saved("a,b\n1,2\n"))
     saved("a,b\n1,x\n")
-    with pytest.raises(FileError, match="has changed"):
+    with pytest.raises(FileError, match="the file changed"):
         list(source.rows())
 
 
@@ -367,8 +367,8 @@ def test_json_lines_keep_their_digits_and_their_texts(saved):
     [
         (b'{"a": 1}\n{"a": \n', "line 2: Expecting value"),
         (b'{"a": 1, "a": 2}\n', 'line 1: an object has the key "a" twice'),
-        (b'{"a": "\\ud800"}\n', "line 1: a text cannot hold"),
-        (b'[{"a": 1}]', "line 1 is no JSON object"),
+        (b'{"a": "\\ud800"}\n', "line 1: text cannot contain"),
+        (b'[{"a": 1}]', "line 1 is not a JSON object"),
         (b'a,b\n1,"x\n2,y\n', "line 2: unexpected end of data"),
         (b"a,b\n1,x\0\n", "line 2: byte 0x00 is not UTF-8 text"),
         (b"", "has no rows"),

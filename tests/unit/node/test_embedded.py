@@ -75,7 +75,7 @@ def test_errors_are_the_clients_own(database: Client) -> None:
     for sql, sqlstate in (("SELECT 1 / 0", "22012"), ("SELECT nothing", "42703"), ("SELECT $1", "42P02")):
         with fails_with(sqlstate):
             database.query(sql).arrow()
-    with pytest.raises(DatabaseError, match="one statement"):
+    with pytest.raises(DatabaseError, match="a single statement"):
         database.query("SELECT 1; SELECT 2")
 
 

@@ -125,7 +125,7 @@ def test_a_node_that_is_down_keeps_its_port_because_clients_send_the_secret_ther
                 socket.create_connection(address).close()
             made.start(1)
             assert user_of(made.dsn) == "shardforge"
-        with pytest.raises(DatabaseError, match="running already"):
+        with pytest.raises(DatabaseError, match="already running"):
             made.start(1)
 
 

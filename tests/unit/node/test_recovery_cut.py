@@ -79,7 +79,7 @@ def test_nothing_is_cut_off_that_all_shards_have(disks: Path, tmp_path: Path) ->
 def test_all_shards_are_cut_where_one_has_lagged(disks: Path, tmp_path: Path, shard: int) -> None:
     path = survivor(disks, tmp_path / "data", lags=shard, point="early")
     done = command(path)
-    assert (done.exit_code, "All shards are cut at" in done.output) == (0, True)
+    assert (done.exit_code, "All shards are rolled back to" in done.output) == (0, True)
     assert state_of(path) == (2000, 101, False)
 
 

@@ -288,7 +288,7 @@ def challenging(template, server_final=b""):
 @pytest.mark.parametrize(
     ("log_in", "sqlstate", "words"),
     [
-        (grpc.StatusCode.UNIMPLEMENTED, "28000", "only in clear"),
+        (grpc.StatusCode.UNIMPLEMENTED, "28000", "only cleartext passwords"),
         (grpc.StatusCode.UNAVAILABLE, "08001", "could not connect"),
         (lambda _: pb.LogInResponse(token="t"), "28000", "has not proved"),
         (challenging(b"r=NONCEx,s=c2FsdA==,i=4096"), "28000", "has not proved"),

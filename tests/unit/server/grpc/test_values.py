@@ -152,7 +152,7 @@ def test_addresses_as_grpc_wants_them(address: str, target: str) -> None:
 
 @pytest.mark.parametrize("address", ["db:1,db:2", "10.0.0.1:1,[::1]:1", "10.0.0.1,10.0.0.2", ","])
 def test_several_addresses_are_numbers(address: str) -> None:
-    with pytest.raises(NetworkError, match="are not several addresses"):
+    with pytest.raises(NetworkError, match="is not a list of addresses"):
         assert Target(address, "u", None, "", False).grpc_target
 
 
