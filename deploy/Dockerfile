@@ -1,4 +1,4 @@
-# From the root of the repository: docker build -f deploy/Dockerfile -t shardforge .
+# Build from the root of the repository: docker build -f deploy/Dockerfile -t shardforge .
 FROM python:3.14-slim AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev \
@@ -9,7 +9,7 @@ RUN python3 -m venv /opt/shardforge \
     && /opt/shardforge/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
 COPY pyproject.toml build_backend.py hatch_build.py README.md LICENSE NOTICE ./
 COPY src src
-# With this variable, a build that cannot compile fails instead of being plain.
+# This variable makes a compilation error fail the build, instead of falling back to the slower plain build.
 RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=true /opt/shardforge/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
 
 FROM python:3.14-slim

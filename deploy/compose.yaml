@@ -1,5 +1,5 @@
-# Three nodes on one machine, without TLS. The SQL ports are 5432 to 5434, and the metrics are at 8432 to 8434.
-# The console's login needs --certs here, because a published port does not reach a node by its loopback address.
+# Three nodes on one machine, without TLS. The SQL ports are 5432 to 5434, and the metrics ports are 8432 to 8434.
+# Logging in to the console requires --certs here, because connections through a published port are not loopback.
 #   PASSWORD=... CLUSTER_KEY=$(openssl rand -hex 32) docker compose -f deploy/compose.yaml up
 name: shardforge
 

@@ -3,28 +3,28 @@
 # No image is published. Build one from deploy/Dockerfile, and push it to your registry.
 image: shardforge:0.7.0
 imagePullPolicy: ""
-# Such as [{name: registry}].
+# For example, [{name: registry}].
 imagePullSecrets: []
 
-# Pods that are added join the cluster. Pods that are taken away hand their replicas over and leave it.
+# Added pods join the cluster. Removed pods first move their replicas away, and then leave the cluster.
 replicas: 3
 
-# A Secret with the keys password and cluster-key. The default is the name of the release.
+# The name of a Secret with the keys password and cluster-key. Defaults to the release name.
 secret: ""
 
-# A Secret of cert-manager for '*.RELEASE-nodes.NAMESPACE.svc', or one with the files of `shardforge cert node`.
-# Empty: no TLS.
+# The name of a cert-manager Secret for '*.RELEASE-nodes.NAMESPACE.svc', or of a Secret with the files from
+# `shardforge cert node`. If empty, TLS is off.
 certsSecret: ""
 
 storage:
   size: 20Gi
   className: ""
 
-# The processes of each pod: a number, or auto for half of the cores that the pod may use, if each gets 512Mi of memory.
-# They listen at consecutive ports from 5432 on. Empty: auto, but a release that is upgraded keeps what it has.
+# Processes per pod: a number, or auto for one per two of the pod's cores, but no more than one per 512Mi of memory.
+# They listen on consecutive ports from 5432. If empty, a new release uses auto, and an upgraded one keeps its number.
 processes: ""
 
-# A node divides its container's limit of memory. Without one, it would count on all memory of the machine.
+# A node sizes its memory use from the container's limit. Without a limit, it assumes all of the machine's memory.
 resources:
   requests:
     cpu: "1"
@@ -32,33 +32,33 @@ resources:
   limits:
     memory: 2Gi
 
-# Further variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: 200.
+# Additional environment variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: 200.
 env: {}
 
 backup:
-  # Such as s3://bucket/shop. Empty: no backups, unless ALTER SYSTEM sets a destination.
+  # For example, s3://bucket/shop. If empty, no backups are taken unless ALTER SYSTEM sets a destination.
   destination: ""
-  # Such as 10s and 7d. Empty: the node's defaults.
+  # The backup interval and retention, such as 10s and 7d. If empty, the node's defaults apply.
   every: ""
   keep: ""
-  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   credentialsSecret: ""
-  # A Secret whose entry `key` is the file of `shardforge backup key`. Empty: backups are not encrypted.
+  # A Secret whose entry `key` is the file from `shardforge backup key`. If empty, backups are not encrypted.
   keySecret: ""
 
-# A deleted pod serves on for at most so long, while another pod is down or while it hands its replicas over.
+# The maximum time that a deleted pod keeps serving while another pod is down, or while it moves its replicas away.
 stopWaitSeconds: 86400
-# Empty: stopWaitSeconds, the node's cluster.unready_sec and cluster.drain_sec, and a minute.
+# If empty, the sum of stopWaitSeconds, the node's cluster.unready_sec and cluster.drain_sec, and one minute.
 terminationGracePeriodSeconds: null
 
 zones:
   # Whether pods are spread over zones: preferred, required or none.
   spread: preferred
-  # Whether each node is told its zone, so that a shard's replicas lie in different zones.
-  # Pods must have the label topology.kubernetes.io/zone, which Kubernetes gives them from 1.35 on.
+  # Whether each node's locality is set to its zone, so that a shard's replicas are placed in different zones.
+  # Pods must have the label topology.kubernetes.io/zone, which Kubernetes 1.35 and later add.
   locality: false
 
-# No two pods share a machine, unless this has a podAntiAffinity of its own.
+# Pods are scheduled on different machines, unless you set your own podAntiAffinity here.
 affinity: {}
 nodeSelector: {}
 tolerations: []
@@ -66,7 +66,7 @@ priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
 
-# Empty: what the restricted Pod Security Standard asks for. A value replaces the whole context.
+# If empty, these meet the restricted Pod Security Standard. Any value replaces the whole context.
 podSecurityContext: {}
 securityContext: {}
 
@@ -74,9 +74,9 @@ extraVolumes: []
 extraVolumeMounts: []
 
 serviceAccount:
-  # An account that exists. Empty: the chart makes one. It is allowed to read the release's StatefulSet.
+  # An existing service account. If empty, the chart creates one. The account gets read access to the StatefulSet.
   name: ""
-  # For the account that the chart makes, such as a role in the cloud that may write backups.
+  # Annotations for the account that the chart creates, such as a cloud role that can write backups.
   annotations: {}
 
 service:

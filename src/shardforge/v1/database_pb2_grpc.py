@@ -135,103 +135,104 @@ class DatabaseServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def LogIn(self, request, context):
-        """Proves a password by SCRAM-SHA-256 in two calls on one connection, and returns a token for that connection.
+        """Authenticates with SCRAM-SHA-256, in two calls on one connection, and returns a token for that connection.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExecuteQuery(self, request, context):
-        """Runs one statement in a transaction of its own, and answers once it is committed.
+        """Runs one statement in its own transaction, and responds after the commit.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StreamQuery(self, request, context):
-        """As ExecuteQuery, for a result of any size. It commits before its last message, so the rows of a statement that
-        writes count only once the call has ended with OK.
+        """Like ExecuteQuery, but streams a result of any size. The commit happens before the last message, so the rows
+        returned by a writing statement are valid only once the call has ended with OK.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExecuteTransaction(self, request, context):
-        """Runs statements in one transaction: all of them are committed, or none.
+        """Runs statements atomically, in one transaction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetClusterStatus(self, request, context):
-        """Tells how the cluster is: the document of `shardforge cluster status --json`.
+        """Returns the cluster's status document, as printed by `shardforge cluster status --json`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetMetrics(self, request, context):
-        """Tells the figures of the node that was called, as Prometheus reads them.
+        """Returns the metrics of the called node, in the Prometheus text format.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def JoinCluster(self, request, context):
-        """Admits the node that waits at an address (`shardforge start --await-join`). For superusers.
+        """Admits the node that is waiting at an address (`shardforge start --await-join`). Requires a superuser.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaveCluster(self, request, context):
-        """Has a node drained and leave; it has left once the status does not list it any more. For superusers.
+        """Starts to drain and remove a node. It has left once the status no longer lists it. Requires a superuser.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Operate(self, request, context):
-        """Carries a request of `shardforge cluster` or `shardforge shard` of the same release. For superusers.
+        """Executes a request from `shardforge cluster` or `shardforge shard` of the same release. Requires a superuser.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateBackup(self, request, context):
-        """Backs the cluster up to a folder or an object store, as the called node reaches it. For superusers. A call that was
-        interrupted goes on when it is repeated; so does RestoreBackup.
+        """Backs up the cluster to a directory or object store that the called node can reach. Requires a superuser.
+        Repeating an interrupted call resumes it. The same is true of RestoreBackup.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListBackups(self, request, context):
-        """Lists the backups at a place. For superusers.
+        """Lists the backups at a destination. Requires a superuser.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreBackup(self, request, context):
-        """Restores everything into an empty cluster, or a database or table beside the living ones. For superusers.
+        """Restores everything into an empty cluster, or one database or table into a running cluster. Requires a superuser.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HoldHistory(self, request, context):
-        """What backups are made of, for superusers. `shardforge backup` and `shardforge restore` are programs that use these
-        calls; each may be repeated after a lost answer.
+        """The remaining calls are the building blocks of `shardforge backup` and `shardforge restore`. They require a
+        superuser, and each is safe to retry after a lost response.
 
-        Keeps old versions from now on, under a name, until ReleaseHistory or 15 minutes after the last KeepHistory.
+        Creates a named hold that retains old row versions from now on, until ReleaseHistory or until 15 minutes after the
+        last KeepHistory.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def KeepHistory(self, request, context):
-        """Keeps them for longer, or from then on only what tells the next backup which rows were deleted.
+        """Extends a hold, or reduces it to the record of deleted rows that the next backup needs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -244,28 +245,28 @@ class DatabaseServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadHistory(self, request, context):
-        """Reads a page of what was committed between two timestamps.
+        """Reads one page of the data committed between two timestamps.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginRestore(self, request, context):
-        """Begins a restore, or goes on with the one of that name.
+        """Starts a restore, or resumes the restore with that name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WriteRestore(self, request, context):
-        """Takes rows, which nobody sees yet.
+        """Writes restored rows, which are not yet visible.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FinishRestore(self, request, context):
-        """Lets all that was restored be seen, at once; or, with `cancel`, removes it.
+        """Makes all restored data visible atomically or, with `cancel`, removes it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

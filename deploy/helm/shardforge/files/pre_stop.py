@@ -1,8 +1,7 @@
-"""The preStop hook: it holds a pod back until its node may stop, or has left a cluster that shrinks.
+"""The preStop hook. It delays a pod's termination until its node can stop safely or, on scale-down, has left.
 
-Kubernetes does not tell a pod why it is deleted, so the hook reads its StatefulSet.
-The arguments are the namespace, the name of the StatefulSet, the most seconds to wait, and the seconds which the node
-then gets to end.
+Kubernetes does not tell a pod why it is being deleted, so the hook reads its StatefulSet to find out. The arguments are
+the namespace, the StatefulSet's name, the maximum seconds to wait, and the seconds that the node then has to exit.
 """
 
 import json
@@ -23,13 +22,16 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 COMMAND = ["shardforge", "cluster", "prepare-stop"]
 LOOK_SECONDS = 5.0
 PATIENCE_SECONDS = 60.0
-"""After so long without an answer of the API server, the pod is taken to come back."""
+"""If the API server does not respond for this long, assume that the pod will be recreated."""
 STOP_NOW = "shardforge/stop-now"
-"""An annotation of the StatefulSet. It names pods by their uids, so it does not hold for their successors."""
+"""A StatefulSet annotation that lists pods to stop without waiting.
+
+It uses uids, so replacement pods are unaffected.
+"""
 
 
 class Fate(Enum):
-    """What the StatefulSet says about this pod."""
+    """What will happen to this pod, according to the StatefulSet."""
 
     RETURNS = auto()
     LEAVES = auto()
@@ -37,7 +39,7 @@ class Fate(Enum):
 
 
 def is_published(namespace: str, name: str) -> bool:
-    """Whether the Service of the nodes still has a name."""
+    """Whether the DNS name of the nodes' Service still resolves."""
     try:
         socket.getaddrinfo(f"{name}-nodes.{namespace}.svc", None)
     except socket.gaierror:
@@ -46,7 +48,7 @@ def is_published(namespace: str, name: str) -> bool:
 
 
 def fate_in(statefulset: bytes) -> Fate:
-    """Decide by the StatefulSet's JSON. If all pods go, none waits for another."""
+    """Determine the pod's fate from the StatefulSet's JSON. If all pods are being removed, none waits."""
     found = json.loads(statefulset)
     metadata, wanted = found["metadata"], found["spec"]["replicas"]
     released = os.environ["POD_UID"] in metadata.get("annotations", {}).get(STOP_NOW, "")
@@ -56,7 +58,7 @@ def fate_in(statefulset: bytes) -> Fate:
 
 
 def ask_fate(namespace: str, name: str) -> Fate | None:
-    """Read the StatefulSet. None if that fails."""
+    """Read the StatefulSet and return the pod's fate, or None if that fails."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     try:
         tls = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
@@ -69,16 +71,16 @@ def ask_fate(namespace: str, name: str) -> Fate | None:
         return None
     if response.status == HTTPStatus.OK:
         return fate_in(body)
-    # An uninstall takes the account away too. A refusal alone proves nothing, since the token may have expired.
+    # An uninstall also deletes the service account. A refusal alone proves nothing, since the token may have expired.
     refused = response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
     gone = response.status == HTTPStatus.NOT_FOUND or (refused and not is_published(namespace, name))
     return Fate.STOPS_NOW if gone else None
 
 
 def hold(namespace: str, name: str, seconds: float) -> bool:
-    """Run `prepare-stop` until it succeeds or need not; False if the time runs out first.
+    """Run `prepare-stop` until it succeeds or is no longer needed. Returns False on timeout.
 
-    The hook keeps looking, because the release may shrink or go meanwhile.
+    The hook keeps polling the StatefulSet, because the release can be scaled down or uninstalled in the meantime.
     """
     began = time.monotonic()
     running, leaves = None, False
@@ -88,7 +90,7 @@ def hold(namespace: str, name: str, seconds: float) -> bool:
             if fate is Fate.STOPS_NOW:
                 return True
             if fate is None and running is None and time.monotonic() < began + PATIENCE_SECONDS:
-                time.sleep(LOOK_SECONDS / 5)  # a node that should have left would be lost if it merely stopped
+                time.sleep(LOOK_SECONDS / 5)  # a node that must leave would be lost if it only stopped
                 continue
             if fate is Fate.LEAVES and not leaves:
                 end(running)
@@ -98,34 +100,34 @@ def hold(namespace: str, name: str, seconds: float) -> bool:
             with suppress(subprocess.TimeoutExpired):
                 if running.wait(LOOK_SECONDS) == 0:
                     return True
-                time.sleep(LOOK_SECONDS)  # an error, such as a bad Secret, does not show that the node can be spared
+                time.sleep(LOOK_SECONDS)  # an error, such as a bad Secret, does not mean that stopping is safe
         return False
     finally:
         end(running)
 
 
 def end(command: subprocess.Popen[bytes] | None) -> None:
-    """Kill the command, if it runs."""
+    """Kill the command, if it is running."""
     if command is not None:
         command.kill()
         command.wait()
 
 
 def own_processes() -> list[int]:
-    """The other processes of this container. No other container has its address in its variables."""
+    """Return this container's other processes, identified by the advertise address in their environment."""
     variable = "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS"
     mark, found = f"{variable}={os.environ[variable]}".encode(), []
     for file in Path("/proc").glob("[0-9]*/environ"):
-        with suppress(OSError):  # it has ended, or is of another user
+        with suppress(OSError):  # it has exited, or belongs to another user
             if mark in file.read_bytes().split(b"\0"):
                 found.append(int(file.parent.name))
     return [process for process in found if process != os.getpid()]
 
 
 def kill_later(seconds: float) -> None:
-    """Leave a process behind that kills the node if SIGTERM does not end it. That process ends with the container.
+    """Fork a watchdog that kills the node if SIGTERM does not stop it. The watchdog ends with the container.
 
-    The kubelet would wait for all that is left of the grace period, and it probes a deleted pod no more.
+    Without it, the kubelet would wait for the rest of the grace period, since it no longer probes a deleted pod.
     """
     processes = own_processes()
     if os.fork() == 0:
@@ -138,7 +140,7 @@ def kill_later(seconds: float) -> None:
 
 
 def main(namespace: str, name: str, wait_seconds: str, stop_seconds: str) -> int:
-    """Hold the pod back, and then see to it that it ends."""
+    """Delay the pod's termination, and then make sure that it terminates."""
     spared = hold(namespace, name, float(wait_seconds))
     kill_later(float(stop_seconds))
     return 0 if spared else 1

@@ -1,9 +1,9 @@
 {{/*
-`helm upgrade --reuse-values` brings the values of the installed chart, without the defaults of this one.
-So the templates must tolerate missing values.
+`helm upgrade --reuse-values` uses the values of the installed chart, without the defaults of this one,
+so the templates must tolerate missing values.
 */}}
 
-{{/* These are the StatefulSet's selector, which cannot be changed. */}}
+{{/* These labels are the StatefulSet's selector, which is immutable. */}}
 {{- define "shardforge.labels" -}}
 app.kubernetes.io/name: shardforge
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -13,7 +13,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* The first three pods found the cluster together. Later ones join them, so growing restarts nobody. */}}
+{{/* The first three pods create the cluster together. Later pods join them, so scaling up restarts no pod. */}}
 {{- define "shardforge.join" -}}
 {{- range $number := until (int (min 3 .Values.replicas)) -}}
 {{ if $number }},{{ end }}{{ $.Release.Name }}-{{ $number }}.{{ include "shardforge.domain" $ }}:5432
@@ -21,8 +21,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{/*
-The processes of each pod, from the `values` and from the StatefulSet that is `installed`, if there is one.
-An upgrade keeps them, because more processes have less memory each. A StatefulSet without the variable runs one.
+The number of processes per pod, from `values` or else from the `installed` StatefulSet, if there is one.
+An upgrade keeps the number, since more processes would each get less memory. If the variable is absent, it is 1.
 */}}
 {{- define "shardforge.processes" -}}
 {{- $kept := "auto" -}}
@@ -45,7 +45,7 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 {{ .Values.stopWaitSeconds | default 86400 | int }}
 {{- end }}
 
-{{/* What a node gets after SIGTERM: the time in which it is unready, its drain, and a minute for the rest. */}}
+{{/* The time that a node has after SIGTERM: its unready period, its drain period, and one more minute. */}}
 {{- define "shardforge.stopTime" -}}
 {{- $env := .Values.env | default dict -}}
 {{ addf ($env.SHARDFORGE_CLUSTER_UNREADY_SEC | default 3) ($env.SHARDFORGE_CLUSTER_DRAIN_SEC | default 0) 60 | ceil | int }}
@@ -55,7 +55,7 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 {{ .Values.terminationGracePeriodSeconds | default (add (include "shardforge.stopWait" .) (include "shardforge.stopTime" .)) | int }}
 {{- end }}
 
-{{/* The node's settings. They are variables and not flags, so that the hook and `kubectl exec` have them too. */}}
+{{/* The node's settings. They are variables rather than flags, so that the hook and `kubectl exec` see them too. */}}
 {{- define "shardforge.variables" -}}
 {{- $all := dict "OPTIONAL_SHARDFORGE_CLUSTER_REJOIN" true "OPTIONAL_SHARDFORGE_MONITORING_LOG_MAX_SIZE" "64MB" -}}
 {{- range $key, $value := pick (.Values.backup | default dict) "destination" "every" "keep" -}}
@@ -65,7 +65,7 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 {{- if (.Values.zones).locality }}{{ $_ := set $all "SHARDFORGE_CLUSTER_LOCALITY" "zone=$(POD_ZONE)" }}{{ end -}}
 {{- range $name, $value := .Values.env }}{{ $_ := set $all $name $value }}{{ end -}}
 
-{{- /* `env` does not override the following ones. */ -}}
+{{- /* `env` cannot override the following variables. */ -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
 {{- $_ := set $all "SHARDFORGE_CLUSTER_PROCESSES" (include "shardforge.processes" (dict "values" .Values "installed" $installed)) -}}
 {{- $_ := set $all "SHARDFORGE_CLUSTER_JOIN" (include "shardforge.join" .) -}}

@@ -13,7 +13,7 @@ imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- end }}
 ---
-# A pod that is deleted asks how many pods are to stay, and so learns whether its node has to leave the cluster.
+# A terminating pod reads the StatefulSet's replica count, to find out whether its node must leave the cluster.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -5,12 +5,12 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- merge (include "shardforge.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
-  # The rules of alerts.yml expect the job shardforge.
+  # The rules in alerts.yml expect the job name shardforge.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: {{- include "shardforge.labels" . | nindent 6 }}
   endpoints:
-    # Only the Service of the nodes has this port, so each pod is scraped once, also while it is not ready.
+    # Only the headless Service has this port, so each pod is scraped once, even while it is not ready.
     - port: http
       {{- with .Values.serviceMonitor.interval }}
       interval: {{ . | quote }}

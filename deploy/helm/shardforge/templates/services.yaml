@@ -1,4 +1,4 @@
-# Clients connect here, and reach only nodes that are ready.
+# The Service for clients. It routes only to nodes that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ spec:
   ports:
     - {name: sql, port: 5432, targetPort: sql}
 ---
-# Nodes find each other here, also before any of them is ready, and while one waits to stop.
+# The headless Service through which nodes find each other, even before they are ready or while one waits to stop.
 apiVersion: v1
 kind: Service
 metadata:

@@ -6,10 +6,10 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
-  # No pod is ready before a majority runs. With this policy an update deletes a pod even while another one is down,
-  # and the preStop hook holds it back.
+  # Pods must start in parallel, because none is ready until a majority is running. With this policy, an update can
+  # delete a pod while another one is down, so the preStop hook delays its termination.
   podManagementPolicy: Parallel
-  # Clients get this time to find a pod again.
+  # Gives clients time to rediscover a restarted pod.
   minReadySeconds: 15
   selector:
     matchLabels: {{- include "shardforge.labels" . | nindent 6 }}
@@ -20,12 +20,12 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # A Service named shardforge would bring variables SHARDFORGE_..., which a node refuses as unknown keys.
+      # A Service named shardforge would inject SHARDFORGE_... variables, which a node rejects as unknown keys.
       enableServiceLinks: false
       serviceAccountName: {{ include "shardforge.account" . | quote }}
-      # The hook reads the StatefulSet.
+      # The preStop hook needs the token to read the StatefulSet.
       automountServiceAccountToken: true
-      # The hook may have to kill a node that hangs. Nothing in a container can kill the process with the id 1.
+      # The hook may have to kill a hung node, and PID 1 cannot be killed from inside its container.
       shareProcessNamespace: true
       terminationGracePeriodSeconds: {{ include "shardforge.gracePeriod" . }}
       {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
@@ -89,14 +89,14 @@ spec:
           ports:
             - {name: sql, containerPort: 5432}
             - {name: http, containerPort: 8432}
-          # Opening the shards after a crash may keep the event loop.
+          # Opening the shards after a crash can block the event loop.
           startupProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
             failureThreshold: 1800
-            # The kubelet runs the hook after a failed probe too, and would give it the pod's long grace period.
+            # The kubelet also runs the hook after a failed probe, and would allow it the pod's long grace period.
             terminationGracePeriodSeconds: 30
-          # A pod is ready once its replicas vote and have caught up. Only then may the budget let another one go.
+          # A pod is ready once its replicas are voting and caught up. Only then can another pod be evicted.
           # This path is equivalent to /safez.
           readinessProbe:
             httpGet: {path: "/readyz?safe", port: http}
@@ -127,7 +127,7 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
             {{- end }}
-          # Secrets are mounted whole, because Kubernetes does not renew a file under a subPath.
+          # Secrets are mounted whole, because Kubernetes does not update a file that is mounted with subPath.
           volumeMounts:
             - {name: data, mountPath: /var/lib/shardforge}
             - {name: secret, mountPath: /etc/shardforge/secret, readOnly: true}
@@ -154,7 +154,7 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  # Kubernetes refuses every change of these templates.
+  # Kubernetes rejects any change to these templates.
   volumeClaimTemplates:
     - metadata:
         name: data
