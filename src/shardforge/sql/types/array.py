@@ -1,8 +1,8 @@
-"""Arrays of any element type: text form, binary form, order.
+"""The text form, binary form and ordering of arrays of any element type.
 
-The codec of an array type is made from its element's by `array_codec`. Text follows PostgreSQL's quoting rules,
-with explicit bounds when a dimension does not begin at 1. Order is element-wise with NULL last, then by size and
-shape. Source: PostgreSQL 15, section 8.15.6, and array_in, array_out, array_cmp.
+`array_codec` builds an array type's codec from its element's codec. The text form follows PostgreSQL's quoting rules,
+and has explicit bounds if a dimension does not start at 1. Arrays are ordered element by element with NULL last, and
+then by size and shape. Source: PostgreSQL 15, section 8.15.6, and array_in, array_out, array_cmp.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def _malformed(text: str, detail: str) -> QueryError:
 
 
 def too_many_dimensions(count: int) -> QueryError:
-    """54000: the array would have more dimensions than there can be."""
+    """Build the error (54000) for an array with more than `MAX_DIMENSIONS` dimensions."""
     return QueryError(
         f"number of array dimensions ({count}) exceeds the maximum allowed ({MAX_DIMENSIONS})",
         "54000",
@@ -61,7 +61,7 @@ def too_many_dimensions(count: int) -> QueryError:
 
 
 def subscript_error(message: str, detail: str = "") -> QueryError:
-    """2202E: subscripts or shapes do not fit."""
+    """Build the error (2202E) for invalid subscripts or mismatched shapes."""
     return QueryError(message, "2202E", detail=detail)
 
 
@@ -143,7 +143,7 @@ class _Reader:
         self.elements.append(self.quoted() if char == '"' else self.unquoted())
 
     def run(self, pattern: re.Pattern[str]) -> tuple[str, str]:
-        """Reads some characters that stand for themselves. Returns them and the character after them."""
+        """Read a run of ordinary characters, and return it with the character that follows."""
         found = pattern.match(self.text, self.at)
         assert found is not None, "an empty run always matches"
         self.at = found.end()
@@ -196,7 +196,7 @@ _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?", re.ASCII)
 
 
 def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
-    """Explicit bounds such as [2:3][0:1]= and where they end."""
+    """Parse explicit bounds such as [2:3][0:1]=, and return them with the position after them."""
     at = _after_blanks(text, 0)
     bounds: list[tuple[int, int]] = []
     while text.startswith("[", at):
@@ -229,11 +229,11 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
 
 
 class _NotPlainError(Exception):
-    """The text of an array has quotes, blanks, long elements or several dimensions."""
+    """The array text has quotes, blanks, long elements or several dimensions, so the fast path does not apply."""
 
 
 def _plain_items(text: str, element: Input) -> Iterator[list[Any]]:
-    """The elements of a text in braces, in portions. Raises: _NotPlainError."""
+    """Fast path: parse the elements of a simple array literal in batches. Raises: _NotPlainError."""
     start, last = 1, len(text) - 1
     while start <= last:
         end = text.find(",", start + _READ_AT_ONCE, min(start + 2 * _READ_AT_ONCE, last))
@@ -246,7 +246,7 @@ def _plain_items(text: str, element: Input) -> Iterator[list[Any]]:
 
 
 def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
-    """Reads the text form, each element with `element`."""
+    """Parse the text form of an array, using `element` to parse each element."""
     if delimiter == "," and text.startswith("{") and text.endswith("}"):
         with suppress(_NotPlainError):
             return Array(chain.from_iterable(_plain_items(text, element)))
@@ -271,7 +271,7 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
 
 
 def quote_element(text: str, delimiter: str = ",") -> str:
-    """An element's text, quoted when it could be misread."""
+    """Quote an element's text if it would otherwise be misparsed."""
     if len(text) > STRETCH:
         must_quote = any(map(_MUST_QUOTE[delimiter].search, sliced.slices(text, STRETCH)))
         return sliced.quoted(text, in_quotes) if must_quote else text
@@ -281,7 +281,7 @@ def quote_element(text: str, delimiter: str = ",") -> str:
 
 
 def in_quotes(text: str) -> str:
-    """The text in double quotes, with a backslash before each backslash and quote."""
+    """Enclose text in double quotes, escaping each backslash and quote with a backslash."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
@@ -293,7 +293,7 @@ def nested(items: Sequence[Any], dims: Sequence[int], join: Callable[[Any], Any]
 
 
 def format_array(value: Array, element: Output, delimiter: str = ",") -> str:
-    """The text form, each element written with `element`."""
+    """Format an array as text, using `element` to format each element."""
     if not value.elements:  # an empty oidvector has a dimension
         return "{}"
     texts = frozen("NULL" if item is None else quote_element(element(item), delimiter) for item in each(value.elements))
@@ -312,7 +312,7 @@ def dimensions_text(value: Array) -> str:
 
 
 def _received(data: bytes, at: int, count: int, receive_element: Receive) -> Iterator[Any]:
-    """The elements, which fill the data from `at` on."""
+    """Decode the elements, which must fill `data` from offset `at` to its end."""
     for _ in each(range(count)):
         if at + 4 > len(data):
             raise cut_short()
@@ -367,7 +367,7 @@ def _send(array_type: SqlType, send_element: Send) -> Callable[[Array], bytes]:
 
 
 def array_sort_key(element: Callable[[Any], Any] | None) -> Callable[[Array], Any]:
-    """The key whose order and equality are array_cmp's, from the elements' key."""
+    """Build a sort key with array_cmp's order and equality from the elements' sort key."""
 
     def key(value: Array) -> Any:
         if element is None:

@@ -1,8 +1,8 @@
-"""`SqlType` and `Codec`: the interface between the registry and the type modules.
+"""`SqlType` and `Codec`, the interface between the registry and the type modules.
 
-A type module is a module of this package (`integers`, `floats`, `json.codecs`, ...) with a tuple `CODECS`, one
-`Codec` per type. The registry collects them; nothing else knows how a value looks as text, in PostgreSQL's binary
-form, or under a type modifier. The registry imports type modules on first use, so they may import it.
+A type module is a module of this package (`integers`, `floats`, `json.codecs`, ...) that defines a tuple `CODECS` with
+one `Codec` per type. The registry collects them. Only the codecs define a value's text form, its PostgreSQL binary form
+and the effect of a type modifier. The registry imports type modules lazily, so they may import it.
 """
 
 from __future__ import annotations
@@ -42,9 +42,10 @@ class SqlType:
 
 
 class TypeSettings(Protocol):
-    """The session's settings that text formats depend on.
+    """The session settings that text formats depend on.
 
-    Those of a session have a `catalog` too, its CatalogFunctions as of now, for names of objects and labels of enums.
+    A real session's settings also have a `catalog` attribute. It is the session's current CatalogFunctions, which
+    resolves object names and enum labels.
     """
 
     timezone: str
@@ -57,7 +58,7 @@ class TypeSettings(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StoredTextSettings:
-    """The settings for values stored as text in the catalog: PostgreSQL's defaults, in UTC, in every session."""
+    """The settings for values that the catalog stores as text: PostgreSQL's defaults and UTC, in every session."""
 
     timezone: str = "UTC"
     datestyle: str = "ISO, MDY"
@@ -78,13 +79,15 @@ type Coercion = Callable[[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class Codec:
-    """The functions that read, write and order the values of one type, and coerce them to a modifier.
+    """The functions that parse, format and order the values of one type, and coerce them to a type modifier.
 
-    `input`, `output`, `receive` and `send` take the settings and give the function, so that a settings-free type costs
-    one call a value: wrap its function in `plain`. `sort_key` is None when Python's order and equality of the values
-    are PostgreSQL's. `coercion(typmod, explicit)` gives the length coercion: explicit casts truncate where an
-    assignment fails. `typmod_in` turns the numbers in parentheses into a typmod, `typmod_out` a typmod into them.
-    `display(typmod)` is for types whose modifier stands inside the name.
+    `input`, `output`, `receive` and `send` take the settings and return the conversion function, so that converting a
+    value costs a single call. If the function depends on no setting, wrap it in `plain`.
+
+    `sort_key` is None if Python's order and equality of the values match PostgreSQL's. `coercion(typmod, explicit)`
+    returns the length coercion: an explicit cast truncates where an assignment fails. `typmod_in` converts the numbers
+    in parentheses to a typmod, and `typmod_out` does the reverse. `display(typmod)` is for types whose modifier appears
+    in the middle of the name.
     """
 
     oid: int
@@ -100,16 +103,16 @@ class Codec:
     delimiter: str = ","
     """The character that separates such values in an array literal."""
     modified_input: Callable[[TypeSettings, int], Input] | None = None
-    """`input` under a typmod, for types whose texts mean something else then."""
+    """A variant of `input` that takes a typmod, for types whose text is interpreted differently under one."""
 
 
 def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[..., Any]]:
-    """`function` for every session: it depends on no setting."""
+    """Wrap a function that depends on no setting for use in a `Codec`."""
     return lambda _settings: function
 
 
 def padding(coerce: Coercion, length: int) -> Coercion:
-    """A coercion that pads to `length` characters. Where these are many, it asks for their memory first."""
+    """Wrap a coercion that pads to `length` characters, so that it first reserves memory if `length` is large."""
     if length <= PIECE:
         return coerce
 
@@ -121,35 +124,35 @@ def padding(coerce: Coercion, length: int) -> Coercion:
 
 
 def reported_version(settings: TypeSettings) -> int:
-    """The version of PostgreSQL that a session's database reports. Settings without a session are those of 15."""
+    """The PostgreSQL version that a session's database reports. It is 15 for settings without a session."""
     version: int = getattr(settings, "postgresql_version", DEFAULT_VERSION)
     return version
 
 
 def revision_of(settings: TypeSettings) -> int:
-    """The revision of a session's database. Settings without a session have the newest."""
+    """The revision of a session's database. It is the newest revision for settings without a session."""
     revision: int = getattr(settings, "revision", NEWEST)
     return revision
 
 
 def has_ascii_ctype(settings: TypeSettings) -> bool:
-    """Whether a session's database has LC_CTYPE C. Settings without a session know the letters of Unicode."""
+    """Whether a session's database has LC_CTYPE C. False for settings without a session, which use Unicode."""
     is_ascii: bool = getattr(settings, "ascii_ctype", False)
     return is_ascii
 
 
 def invalid_input(type_name: str, text: str) -> QueryError:
-    """22P02, as every input function words it."""
+    """Build the standard error (22P02) for invalid input syntax."""
     return QueryError(f'invalid input syntax for type {type_name}: "{abridged(text)}"', "22P02")
 
 
 def cut_short() -> QueryError:
-    """08P01: a binary value ends before it should."""
+    """Build the error (08P01) for a truncated binary value."""
     return QueryError("insufficient data left in message", "08P01")
 
 
 def unpacker(layout: str) -> Callable[[bytes], tuple[Any, ...]]:
-    """The fields of a binary value of one fixed layout; 08P01 for fewer bytes, 22P03 for more."""
+    """Return a decoder for a fixed binary layout. It raises 08P01 for too few bytes and 22P03 for too many."""
     packed = struct.Struct(layout)
 
     def unpack(data: bytes) -> tuple[Any, ...]:
@@ -163,5 +166,5 @@ def unpacker(layout: str) -> Callable[[bytes], tuple[Any, ...]]:
 
 
 def bad_binary(message: str = "incorrect binary data format") -> QueryError:
-    """22P03: the bytes are not this type's binary form."""
+    """Build the error (22P03) for bytes that are not a valid binary form of the type."""
     return QueryError(message, "22P03")

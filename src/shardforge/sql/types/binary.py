@@ -13,7 +13,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Output, TypeSettings, invalid_input, plain, unpacker
 
 _WORD = re.compile(r"[^ \t\n\r]{1,8192}|[ \t\n\r]{1,8192}")
-"""Digits or blanks; a long run of digits is cut after an even number of them."""
+"""A run of digits or of blanks. A long run of digits is split after an even number of them."""
 _ESCAPE = re.compile(rb"\\(?:(\\)|([0-3][0-7][0-7])|)")
 _ESCAPES = {byte: f"\\{byte:03o}" for byte in range(256) if not 0x20 <= byte <= 0x7E} | {0x5C: "\\\\"}
 _NOT_HEX = re.compile("[^0-9a-fA-F]")
@@ -21,7 +21,7 @@ _UUID = re.compile(r"\{?(?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4}\}?")
 
 
 def decode_hex(text: str, begin: int = 0) -> bytes:
-    """Pairs of hexadecimal digits from `begin` on, blanks between pairs allowed; 22023 otherwise."""
+    """Decode pairs of hex digits starting at `begin`, allowing blanks between pairs. Raises: 22023."""
     found: list[bytes] = []
     try:
         for start in range(begin, len(text), 2 * sliced.PIECE):
@@ -29,7 +29,7 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
             yield_point()
     except ValueError:
         found = []
-    if 2 * sum(map(len, found)) == len(text) - begin:  # it skips more kinds of blanks than there may be
+    if 2 * sum(map(len, found)) == len(text) - begin:  # fromhex skips more kinds of white space than are allowed
         return found[0] if len(found) == 1 else sliced.joined(found)
     out = bytearray()
     for matched in _WORD.finditer(text, begin):
@@ -61,7 +61,7 @@ def decode_escaped(text: str) -> bytes:
     while len(data) - start > sliced.SMALL:
         piece = data[start : start + sliced.SMALL]
         cut_off = piece.find(b"\\", -3)
-        if cut_off >= 0:  # the piece ends before the escape to which this backslash belongs
+        if cut_off >= 0:  # end the chunk before the escape that contains this backslash
             run = cut_off - len(piece[:cut_off].rstrip(b"\\"))
             piece = piece[: cut_off - run % 2]
         found.append(_ESCAPE.sub(replace, piece))
@@ -72,7 +72,7 @@ def decode_escaped(text: str) -> bytes:
 
 
 def encode_escaped(value: bytes, escapes: Mapping[int, str] = _ESCAPES) -> str:
-    """The escape form: printable ASCII as itself, unless `escapes` says otherwise."""
+    """Encode in the escape form. Bytes that are not in `escapes` are written unchanged."""
     return sliced.grown(piece.decode("latin-1").translate(escapes) for piece in sliced.slices(value, sliced.STRETCH))
 
 
@@ -100,7 +100,7 @@ def _bytea_writer(settings: TypeSettings) -> Output:
 
 
 def parse_uuid(text: str) -> bytes:
-    """uuid_in: 32 digits, hyphens after any group of four, braces around them or not."""
+    """uuid_in: 32 hex digits, with optional hyphens after any group of four, and optional braces."""
     if _UUID.fullmatch(text) is None or text.startswith("{") != text.endswith("}"):
         raise invalid_input("uuid", text)
     return bytes.fromhex(text.strip("{}").replace("-", ""))

@@ -1,4 +1,4 @@
-"""bit(n) and bit varying(n): strings of the characters 0 and 1, whose order is the types'.
+"""bit(n) and bit varying(n), represented as strings of the characters 0 and 1, which sort correctly.
 
 Source: PostgreSQL 15, src/backend/utils/adt/varbit.c.
 """
@@ -22,7 +22,7 @@ _NOT_HEXADECIMAL = re.compile("[^0-9a-fA-F]")
 
 
 def parse_bits(text: str) -> str:
-    """bit_in and varbit_in: digits, or hexadecimal ones after an X."""
+    """bit_in and varbit_in: binary digits, or hexadecimal digits after an X."""
     if text[:1] in ("x", "X"):
         return sliced.changed(text[1:], _from_hexadecimal)
     return sliced.changed(text[1:] if text[:1] in ("b", "B") else text, _from_binary)
@@ -41,7 +41,7 @@ def _from_binary(digits: str) -> str:
 
 
 def bits_to_bytes(value: str) -> bytes:
-    """Eight bits a byte, the last one filled with zeros."""
+    """Pack bits into bytes, padding the last byte with zeros."""
     if len(value) > SMALL:
         return sliced.joined(list(map(bits_to_bytes, sliced.slices(value, SMALL))))
     size = (len(value) + 7) // 8
@@ -68,7 +68,7 @@ def _send(value: str) -> bytes:
 
 
 def bit_coercion(length: int, explicit: bool) -> Coercion:
-    """Exactly `length` bits: an explicit cast cuts or fills on the right."""
+    """Return the coercion to exactly `length` bits. An explicit cast truncates or pads on the right."""
 
     def coerce(value: str) -> str:
         if len(value) == length:

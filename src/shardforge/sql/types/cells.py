@@ -1,9 +1,10 @@
-"""Stored values of the common types in PostgreSQL's text and binary forms, without making Python values of them. PURE.
+"""Writes stored values directly in PostgreSQL's text and binary forms, bypassing Python objects. PURE.
 
-The loops over single bytes are written for mypyc. The plain build uses the types' own output and send functions
-instead, and so does the compiled one wherever a function here returns False, perhaps amid writing.
+This is a fast path for the common types, and its byte loops are written for mypyc. The plain build uses the types' own
+output and send functions instead. The compiled build falls back to them whenever a function here returns False, which
+may happen after it has written partial output.
 
-Invariant: what is written here equals what those functions give.
+Invariant: the output of this module is identical to the output of those functions.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ _KINDS: Final = {
     oids.BYTEA: BYTEA,
 }
 _WIDTHS: Final = bytes((0, 2, 4, 8, 4, 8, 8, 1, 16, 4, 8, 0, 0, 0, 0, 0))
-"""The stored size of each kind; 0 where it varies."""
+"""The stored size of each kind, or 0 if it is variable."""
 
 _DAY: Final = 86_400_000_000
 _FIRST_DAY: Final = -730_119
@@ -85,17 +86,17 @@ _DIGITS_MAX: Final = 1000
 
 @final
 class Offsets:
-    """The offsets of a time zone. It remembers the days on which they do not change."""
+    """Looks up a time zone's UTC offsets, caching them for days on which the offset does not change."""
 
     def __init__(self, setting: str) -> None:
         self._zone = session_zone(setting)
         fixed = self._zone.fixed_offset
         self._fixed: i64 = _CHANGING if fixed is None else fixed
         self._days: dict[int, int] | None = {} if self._zone.name.lower() in zone_names() else None
-        """No zone of the tz database changes twice in a day, but a POSIX specification may."""
+        """The cache by day, or None for a POSIX specification, which unlike a tz zone may change twice in a day."""
 
     def at(self, micros: i64) -> i64:
-        """Seconds east of UTC at a moment."""
+        """Return the offset in seconds east of UTC at a timestamp."""
         if self._fixed != _CHANGING:
             return self._fixed
         days = self._days
@@ -113,14 +114,14 @@ class Offsets:
 
 
 offsets_of: Final = lru_cache(maxsize=32)(Offsets)
-"""The offsets for a value of the setting TimeZone."""
+"""Returns the cached `Offsets` for a value of the TimeZone setting."""
 
 
 # ---- text forms ----------------------------------------------------------------------------------
 
 
 def _digits(out: BytesWriter, value: i64, count: i64) -> None:
-    """`count` decimal digits of a number that is not negative."""
+    """Write a non-negative number as `count` decimal digits."""
     at: i64 = len(out) + count
     for _ in range(count):
         out.append(48)
@@ -133,7 +134,7 @@ def _digits(out: BytesWriter, value: i64, count: i64) -> None:
 
 def _integer(out: BytesWriter, value: i64) -> bool:
     if value < 0:
-        if value < -0x7FFF_FFFF_FFFF_FFFF:  # the least bigint has no opposite
+        if value < -0x7FFF_FFFF_FFFF_FFFF:  # the minimum bigint cannot be negated
             return False
         out.append(45)
         value = -value
@@ -168,7 +169,7 @@ def _date(out: BytesWriter, days: i64) -> bool:
 
 
 def _timestamp(out: BytesWriter, value: i64, offsets: Offsets | None, json: bool) -> bool:
-    """In the ISO style. JSON has a T before the time, and the zone's minutes even if they are zero."""
+    """Write a timestamp in ISO style. JSON has a T before the time, and always includes the zone's minutes."""
     if not _FIRST_DAY <= value // _DAY <= _LAST_DAY:
         return False
     east: i64 = 0 if offsets is None else offsets.at(value)
@@ -200,7 +201,7 @@ def _timestamp(out: BytesWriter, value: i64, offsets: Offsets | None, json: bool
 
 
 def json_timestamp(value: i64, offsets: Offsets | None) -> str | None:
-    """A timestamp as it stands inside a JSON string; None outside the years 1 to 9999."""
+    """Format a timestamp for a JSON string. Returns None outside the years 1 to 9999."""
     out = BytesWriter()
     return out.getvalue().decode() if _timestamp(out, value, offsets, True) else None
 
@@ -225,7 +226,7 @@ def _copy(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
     if end - at > 256:
         out.write(data[at:end])
         return
-    while at + 8 <= end:  # a short value is copied sooner than a slice is made
+    while at + 8 <= end:  # for a short value, copying is faster than creating a slice
         write_i64_le(out, read_i64_le(data, at))
         at += 8
     while at < end:
@@ -234,7 +235,7 @@ def _copy(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
 
 
 def _quoted_element(out: BytesWriter, data: bytes, at: i64, end: i64) -> bool:
-    """A text as an element of an array."""
+    """Write a text as an array element, quoting it if necessary."""
     quoted = at == end or (end - at == 4 and data[at:end].upper() == b"NULL")
     unsure = False
     for place in range(at, end):
@@ -268,7 +269,7 @@ def _is_plain_number(data: bytes, at: i64, end: i64) -> bool:
 
 
 def _binary_numeric(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
-    """Digits to the base 10,000, from the power `high` down to `low`."""
+    """Write a numeric in binary form: base-10,000 digits from weight `high` down to `low`."""
     negative = data[at] == 45
     if negative:
         at += 1
@@ -301,7 +302,7 @@ def _binary_numeric(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
 
 
 def set_size(out: BytesWriter, at: i64, size: i64) -> None:
-    """Put a size into the four zero bytes at `at`."""
+    """Write a size into the four zero bytes at offset `at`."""
     out[at + 3] = u8(size & 255)
     if size > 255:
         out[at + 2] = u8(size >> 8 & 255)
@@ -309,7 +310,7 @@ def set_size(out: BytesWriter, at: i64, size: i64) -> None:
         out[at] = u8(size >> 24)
 
 
-# ---- a type in a form ----------------------------------------------------------------------------
+# ---- writers for one type and format -------------------------------------------------------------
 
 
 def _kind(oid: int, binary: bool, settings: TypeSettings) -> int:
@@ -327,7 +328,7 @@ def _kind(oid: int, binary: bool, settings: TypeSettings) -> int:
 
 @final
 class CellWriter:
-    """Writes values of one type in one form, under the settings of this moment."""
+    """Writes values of one type in text or binary form, using the settings at the time of its creation."""
 
     def __init__(self, oid: int, binary: bool, settings: TypeSettings) -> None:
         self.kind: i64 = _kind(oid, binary, settings)
@@ -343,7 +344,7 @@ class CellWriter:
                 self.kind, self._element = ARRAY, element
 
     def reads(self, oid: int) -> bool:
-        """Whether it can write what a column of this type has stored."""
+        """Whether this writer can handle the stored values of a column of this type."""
         return self.kind != OTHER and (oid == self._oid or _KINDS.get(oid, OTHER) == self.kind)
 
     def integer(self, out: BytesWriter, value: i64) -> bool:
@@ -400,7 +401,7 @@ class CellWriter:
         return True
 
     def _array(self, out: BytesWriter, data: bytes, at: i64) -> bool:
-        """An array that is empty, or has one dimension from 1 on and no NULL."""
+        """Write an array. Supports only empty arrays and one-dimensional, 1-based arrays without NULLs."""
         element = self._element
         assert element is not None, "the kind is ARRAY"
         dimensions: i64 = data[at]

@@ -1,7 +1,9 @@
-"""PostgreSQL's character sets by name and number, and text to their bytes and back, by Python's codecs.
+"""PostgreSQL's character sets, and conversion between text and their bytes using Python's codecs.
 
-Source: PostgreSQL 15, src/common/encnames.c (names, spellings), src/common/wchar.c (how long a character is, for error
-messages) and the conversion tables: `_DIFFERENT` holds the characters that Python's codecs map otherwise.
+`_DIFFERENT` lists the characters that Python's codecs map differently from PostgreSQL.
+
+Source: PostgreSQL 15, src/common/encnames.c (names, spellings), src/common/wchar.c (character lengths, for error
+messages) and the conversion tables.
 """
 
 from __future__ import annotations
@@ -63,11 +65,11 @@ _CODECS = {
     "JOHAB": "johab",
     "SHIFT_JIS_2004": "shift_jis_2004",
 }
-"""Python's codec of each character set, in the order of their numbers; empty: there is none."""
+"""The Python codec for each character set, in the order of PostgreSQL's IDs. Empty if there is none."""
 NAMES = tuple(_CODECS)
 UTF8: Final = "UTF8"
 _AS_UTF8 = (UTF8, "SQL_ASCII")
-"""Character sets whose bytes are the database's own."""
+"""Character sets that need no conversion from the database's encoding."""
 
 CHARACTER_BYTES_MAX = 4
 
@@ -75,7 +77,7 @@ _DIFFERENT = {
     "EUC_JP": ("〜‖−¢£¬", "～∥－￠￡￢"),
     "SHIFT_JIS_2004": ("¥‾", "\\~"),
 }
-"""Characters as Python's codec reads them, and as PostgreSQL does."""
+"""Characters as Python's codec decodes them, and as PostgreSQL does."""
 
 
 def _key(name: str) -> str:
@@ -117,7 +119,7 @@ _SPELLINGS = (
 
 
 def encoding_named(name: str) -> str | None:
-    """The character set that a name means, in any of PostgreSQL's spellings."""
+    """Resolve a character set name in any of PostgreSQL's spellings."""
     return _SPELLINGS.get(changed(name, _key))
 
 
@@ -162,7 +164,7 @@ def _character_length(encoding: str, data: bytes) -> int:
 
 
 def not_text(encoding: str, data: bytes) -> QueryError:
-    """22021: no character of `encoding` begins with these bytes."""
+    """Build the error (22021) for bytes that do not start a valid character in `encoding`."""
     wrong = data[: _character_length(encoding, data)]
     name = UTF8 if encoding in _AS_UTF8 else encoding
     return QueryError(f'invalid byte sequence for encoding "{name}": {_shown(wrong)}', "22021")
@@ -178,7 +180,7 @@ def _undecodable(encoding: str, data: bytes) -> QueryError:
 
 
 def decode(data: bytes, encoding: str = UTF8) -> str:
-    """Text from bytes. Raises: 22021 for a zero byte or what is no character, 22P05 for one that Unicode lacks."""
+    """Decode bytes to text. Raises: 22021 for a zero byte or invalid data, 22P05 for no Unicode equivalent."""
     try:
         text = decoded(data) if encoding == UTF8 else _decoded(data, _codec(encoding))
     except UnicodeDecodeError as error:
@@ -190,7 +192,7 @@ def decode(data: bytes, encoding: str = UTF8) -> str:
 
 
 def _decoded(data: bytes, codec: str) -> str:
-    """`data.decode(codec)`, yielding after each piece. Raises: UnicodeDecodeError, perhaps of a part."""
+    """`data.decode(codec)`, yielding after each chunk. A UnicodeDecodeError may refer to just one chunk."""
     if len(data) <= PIECE:
         return data.decode(codec)
     reader = codecs.getincrementaldecoder(codec)()
@@ -198,7 +200,7 @@ def _decoded(data: bytes, codec: str) -> str:
 
 
 def encode(text: str, encoding: str = UTF8) -> bytes:
-    """Text to bytes. Raises: 22P05 for a character that `encoding` has not."""
+    """Encode text to bytes. Raises: 22P05 for a character that `encoding` cannot represent."""
     codec = _codec(encoding)
     if encoding in _DIFFERENT:
         text = translated(text, _translation(encoding, reading=False))
@@ -209,7 +211,7 @@ def encode(text: str, encoding: str = UTF8) -> bytes:
 
 
 def _encoded(text: str, codec: str) -> bytes:
-    """`text.encode(codec)`, yielding after each piece. Raises: UnicodeEncodeError, perhaps of a part."""
+    """`text.encode(codec)`, yielding after each chunk. A UnicodeEncodeError may refer to just one chunk."""
     if len(text) <= PIECE:
         return text.encode(codec)
     found: list[bytes] = []
@@ -221,7 +223,7 @@ def _encoded(text: str, codec: str) -> bytes:
 
 
 def encode_anyhow(text: str, encoding: str) -> bytes:
-    """Text to bytes, with a question mark for each character that `encoding` has not."""
+    """Encode text to bytes, substituting a question mark for characters that `encoding` cannot represent."""
     return text.encode(_codec(encoding), "replace")
 
 
@@ -245,7 +247,7 @@ def _refuse_character(character: str, encoding: str) -> NoReturn:
 
 
 class Decoder:
-    """Text from a stream of bytes. What follows a byte that is no text is not read: `failure` is the error for it."""
+    """Decodes a byte stream incrementally. It stops at the first invalid byte and stores the error in `failure`."""
 
     def __init__(self, encoding: str) -> None:
         self._encoding = encoding
@@ -253,7 +255,7 @@ class Decoder:
         self.failure: QueryError | None = None
 
     def feed(self, data: bytes, *, final: bool = False) -> str:
-        """The text that `data` completes, up to what is no text."""
+        """Decode `data`, and return the complete characters up to the first invalid byte."""
         if self.failure is not None:
             return ""
         try:

@@ -1,8 +1,9 @@
-"""Enum types. A value is its label's place in the type's order: a float that is never another label's, nor changed.
+"""Enum types. A value is a float that gives its label's sort position, and is never changed or reused.
 
-So values compare, sort, hash and are stored as numbers, and only text and the binary form, which is the label's text,
-ask the catalog of a session (`TypeSettings`) each time. Stored text is read and written without a catalog: there a
-value is its number, whatever the label is called by then. Source: PostgreSQL 15, src/backend/utils/adt/enum.c.
+Values are therefore compared, sorted, hashed and stored as numbers. Only the text form and the binary form (which is
+also the label's text) consult the session's catalog (`TypeSettings`), on every conversion. Text that is stored in the
+catalog is read and written without one: it holds the number, so renaming a label does not affect it. Source: PostgreSQL
+15, src/backend/utils/adt/enum.c.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Arithmetic of double precision numbers that fails where PostgreSQL's does, instead of giving infinity or zero.
+"""Double precision arithmetic that raises PostgreSQL's errors instead of returning infinity or zero.
 
 Source: PostgreSQL 15, src/include/utils/float.h.
 """
@@ -11,12 +11,12 @@ from shardforge.errors import QueryError
 
 
 def overflow() -> QueryError:
-    """22003: the result is too large for the type."""
+    """Build the error (22003) for a result that is too large for the type."""
     return QueryError("value out of range: overflow", "22003")
 
 
 def underflow() -> QueryError:
-    """22003: the result is too close to zero for the type."""
+    """Build the error (22003) for a result that is too close to zero for the type."""
     return QueryError("value out of range: underflow", "22003")
 
 
@@ -47,7 +47,7 @@ def multiply(a: float, b: float) -> float:
 
 
 def divide(a: float, b: float) -> float:
-    """a / b; by zero is an error unless the dividend is NaN."""
+    """a / b. Division by zero is an error unless the dividend is NaN."""
     if b == 0:
         if math.isnan(a):
             return a

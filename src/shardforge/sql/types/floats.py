@@ -1,6 +1,6 @@
-"""float4 and float8: shortest round-trip output, exact input, and an order in which NaN is the largest value.
+"""float4 and float8: shortest round-trip output, exact input, and an order in which NaN is largest.
 
-Source: PostgreSQL 15, src/backend/utils/adt/float.c, src/common/{d2s,f2s}.c (where output turns to exponents).
+Source: PostgreSQL 15, src/backend/utils/adt/float.c, src/common/{d2s,f2s}.c (when output switches to exponent form).
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ def parse_float8(text: str) -> float:
 
 
 def parse_float4(text: str) -> float:
-    """float4in: rounded once, from the decimal digits."""
+    """float4in. The decimal digits are rounded only once."""
     value, digits = _parse(text, "real")
     if not digits:
         return value
     rounded = single(value)
     if not math.isinf(rounded) and rounded != value:
-        # A double halfway between two singles hides which side the digits were on.
+        # If the double is exactly halfway between two singles, only the digits show which one is closer.
         exact, double = Decimal(digits), Decimal(value)
         if exact != double:
             nudged = single(math.nextafter(value, math.inf if exact > double else -math.inf))
@@ -84,9 +84,10 @@ def _special(value: float) -> str:
 
 
 def _between(text: str, value: float, digits: int) -> bool:
-    """Whether `text` lies halfway between two floats of `digits` binary digits, which PostgreSQL's printer avoids.
+    """Whether `text` lies exactly halfway between two floats with `digits` mantissa bits.
 
-    Only integers beyond the mantissa's reach can be written short enough for that.
+    PostgreSQL's printer avoids such output. It can only occur for integers too large for the mantissa, because no other
+    halfway value has a short enough decimal form.
     """
     size = abs(value)
     if size < 2.0**digits:
@@ -96,7 +97,7 @@ def _between(text: str, value: float, digits: int) -> bool:
 
 
 def _inside(value: float, digits: int, read: Callable[[str], float], precisions: tuple[int, ...]) -> str:
-    """The closest decimal with the fewest digits that reads back as `value` without being halfway to another."""
+    """Return the closest of the shortest decimals that round-trip to `value` and are not halfway cases."""
     for precision in precisions:
         mantissa, _, exponent = f"{value:.{precision}e}".partition("e")
         unit = Decimal((0, (1,), -precision))
@@ -113,7 +114,7 @@ def format_float8(value: float) -> str:
     if abs(value) > 9007199254740992.0 and math.isfinite(value) and _between(text, value, 53):
         return _inside(value, 53, float, (15, 16))
     if text.endswith(".0"):
-        # repr turns to exponents from 1e16, PostgreSQL from 1e15.
+        # repr switches to exponent form at 1e16, and PostgreSQL at 1e15.
         return _exponential(text[:-2]) if len(text) > 17 and abs(value) >= 1e15 else text[:-2]
     if text[-1] in "nf":
         return _special(value)
@@ -123,7 +124,7 @@ def format_float8(value: float) -> str:
 
 
 def _exponential(digits: str) -> str:
-    """Digits of a number of at least 1 in exponent form."""
+    """Convert the digits of a number of at least 1 to exponent form."""
     sign = "-" if digits[0] == "-" else ""
     whole, _, fraction = digits.lstrip("-").partition(".")
     mantissa = (whole + fraction).rstrip("0")
@@ -144,7 +145,8 @@ def format_float4(value: float) -> str:
         if single(float(text)) != value:
             if not power_of_two:
                 continue
-            # The gap above is twice the one below: the next decimal away from zero may be nearer by that measure.
+            # At a power of two, the gap above is twice the gap below, so the next decimal away from zero may still
+            # round-trip.
             head, _, tail = text.partition("e")
             unit = Decimal((0, (1,), -precision)).copy_sign(Decimal(head))
             text = f"{Decimal(head) + unit}e{tail}"
@@ -183,7 +185,7 @@ def _receiver(packed: struct.Struct) -> Callable[[bytes], float]:
 
 
 def float_sort_key(value: float) -> tuple[int, float]:
-    """NaN equals itself and follows every other value."""
+    """A sort key under which NaN equals itself and sorts after every other value."""
     return (1, 0.0) if value != value else (0, value)
 
 

@@ -1,6 +1,6 @@
-"""point, line, lseg, box, path, polygon and circle.
+"""The geometric types: point, line, lseg, box, path, polygon and circle.
 
-All are tuples of floats, and of points where they have some, so that `p[0]` and `box[0]` are what SQL means by them:
+Values are tuples of floats or of points, so that `p[0]` and `box[0]` mean the same as in SQL:
 
     point     (x, y)
     line      (a, b, c), of ax + by + c = 0
@@ -52,18 +52,18 @@ type Path = tuple[bool, Points]
 type Circle = tuple[Point, float]
 
 EPSILON: Final = 1e-6
-"""Numbers that are no farther apart are equal to most operators."""
+"""Most operators treat numbers that differ by at most this amount as equal."""
 VERTICAL: Final = math.inf
 """The slope of a vertical line."""
 
 
 def same(a: float, b: float) -> bool:
-    """Whether two numbers are equal but for `EPSILON`."""
+    """Whether two numbers are equal within `EPSILON`."""
     return a == b or abs(a - b) <= EPSILON
 
 
 def same_point(a: Point, b: Point) -> bool:
-    """Whether two points are the same. NaN is as good as NaN, so that such points can be found."""
+    """Whether two points are the same. NaN equals NaN, so that points containing NaN can be found."""
     if same(a[0], b[0]) and same(a[1], b[1]):
         return True
     return _equal(a[0], b[0]) and _equal(a[1], b[1])
@@ -74,7 +74,7 @@ def _equal(a: float, b: float) -> bool:
 
 
 def _is_less(a: float, b: float) -> bool:
-    """NaN is the largest."""
+    """a < b, with NaN as the largest value."""
     return a < b or (b != b and a == a)
 
 
@@ -86,7 +86,7 @@ def box_of(a: Point, b: Point) -> Box:
 
 
 def slope(a: Point, b: Point) -> float:
-    """The slope of the line through two points, `VERTICAL` where they are the same."""
+    """The slope of the line through two points, or `VERTICAL` if they have the same x coordinate."""
     if same(a[0], b[0]):
         return VERTICAL
     if same(a[1], b[1]):
@@ -100,7 +100,7 @@ def line_through(point: Point, rise: float) -> Line:
         return -1.0, 0.0, point[0]
     if rise == 0:
         return 0.0, -1.0, point[1]
-    return rise, -1.0, subtract(point[1], multiply(rise, point[0])) + 0.0  # no -0
+    return rise, -1.0, subtract(point[1], multiply(rise, point[0])) + 0.0  # normalize -0
 
 
 # ---------------------------------------------------------------- text
@@ -122,20 +122,20 @@ class _Reader:
         self.at = 0
 
     def failure(self) -> QueryError:
-        """22P02."""
+        """Build the invalid-input error (22P02)."""
         return invalid_input(self.type_name, self.text)
 
     def blanks(self) -> None:
-        """Go on behind blanks."""
+        """Skip white space."""
         if self.text.startswith(_BLANK, self.at):
             self.at = sliced.run_end(_BLANKS, self.text, self.at)
 
     def next_is(self, mark: str) -> bool:
-        """Whether the text continues with a mark."""
+        """Whether `mark` is next in the text."""
         return self.text.startswith(mark, self.at)
 
     def take(self, mark: str) -> None:
-        """Go on behind a mark. Raises: 22P02 when it is not there."""
+        """Consume `mark`. Raises: 22P02 if it is not next."""
         if not self.next_is(mark):
             raise self.failure()
         self.at += 1
@@ -149,7 +149,7 @@ class _Reader:
         return self.next_is("(") and self.text.find("(", self.at + 1) < 0
 
     def close(self, other: str) -> None:
-        """Go on behind a closing parenthesis, or behind another mark that may stand for it, and the blanks there."""
+        """Consume a closing parenthesis or the alternative delimiter `other`, and any following white space."""
         if other and self.next_is(other):
             self.at += 1
         else:
@@ -157,12 +157,12 @@ class _Reader:
         self.blanks()
 
     def end(self) -> None:
-        """Raises: 22P02 when something is left."""
+        """Check that all input has been consumed. Raises: 22P02."""
         if self.at != len(self.text):
             raise self.failure()
 
     def number(self) -> float:
-        """A number and the blanks around it."""
+        """Read a number and the white space around it."""
         found = _NUMBER.match(self.text, self.at)
         if found is None:
             raise self.failure()
@@ -188,7 +188,7 @@ class _Reader:
         return x, y
 
     def points(self, count: int, *, may_be_open: bool) -> tuple[bool, Points]:
-        """(whether brackets say that the path is open, its points)"""
+        """Read `count` points. Returns whether square brackets mark them as an open path, and the points."""
         self.blanks()
         is_open = self.next_is("[")
         if is_open and not may_be_open:
@@ -208,7 +208,7 @@ class _Reader:
         return found
 
     def count(self) -> int:
-        """The number of points, counted by their commas."""
+        """Derive the number of points from the number of commas."""
         commas = self.text.count(",")
         if commas % 2 == 0:
             raise self.failure()
@@ -313,7 +313,7 @@ def parse_circle(text: str) -> Circle:
 
 
 def _writer(write: Callable[[Any, Output], str]) -> Callable[[TypeSettings], Output]:
-    """The text form, with floats as the session wants them."""
+    """Build an output function that formats floats according to the session's settings."""
 
     def writer(settings: TypeSettings) -> Output:
         number = codec(oids.FLOAT8).output(settings)
@@ -389,7 +389,7 @@ def _receive_path(data: bytes) -> Path:
 
 
 def _without_equality(type_name: str) -> Callable[[Any], Any]:
-    """The sort key of a type that has none: it fails only when arrays of the type are compared."""
+    """Return a sort key for a type without equality. It raises only when arrays of the type are compared."""
 
     def refuse(_value: Any) -> Any:
         raise QueryError(f"could not identify an equality operator for type {type_name}", "42883")

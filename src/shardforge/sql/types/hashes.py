@@ -1,6 +1,6 @@
-"""PostgreSQL's hash of bytes and of plain values, and the hash that chooses a row's partition.
+"""PostgreSQL's hash functions for bytes and simple values, and the hash that selects a row's partition.
 
-Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are those of little-endian machines.
+Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Results match those of little-endian machines.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _mixed(a: int, b: int, c: int) -> tuple[int, int, int]:
 
 
 def hash_bytes(data: bytes, seed: int = 0) -> int:
-    """64 bits; the lower 32 are what the functions without a seed return."""
+    """Return a 64-bit hash. The unseeded SQL functions return its low 32 bits."""
     a = b = c = _START + len(data) & _MASK
     if seed:
         a, b, c = _mixed(a + (seed >> 32) & _MASK, b + seed & _MASK, c)
@@ -52,7 +52,7 @@ def hash_bytes(data: bytes, seed: int = 0) -> int:
             yield_point()
     a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
     b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
-    c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # its lowest byte is the length's
+    c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # the low byte is reserved for the length
     c = (c ^ b) - _turned(b, 14) & _MASK
     a = (a ^ c) - _turned(c, 11) & _MASK
     b = (b ^ a) - _turned(a, 25) & _MASK
@@ -64,7 +64,7 @@ def hash_bytes(data: bytes, seed: int = 0) -> int:
 
 
 def plain_bytes(value: Any, kind: str) -> bytes | None:
-    """The bytes to hash for a value that is stored as `kind`; None for a kind with rules of its own."""
+    """Return the bytes to hash for a value stored as `kind`, or None if that kind has special rules."""
     if kind in _WORDS:
         return (int(value) & _MASK).to_bytes(4, "little")
     if kind in _LONG_WORDS:
@@ -83,7 +83,7 @@ PARTITION_SEED: Final = 0x7A5B22367996DCFD
 
 
 def _partition_bytes(value: Any, kind: str) -> bytes:
-    """FROZEN: rows are placed by it. Raises: 0A000."""
+    """FROZEN: stored rows were assigned to partitions by this result. Raises: 0A000."""
     data = plain_bytes(value, kind)
     if data is None:
         raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
@@ -102,9 +102,10 @@ def _value_hash(value: Any, oid: int) -> int:
 
 
 def partition_hash(values: Sequence[Any], types: Sequence[int], given: Mapping[int, int | None]) -> int:
-    """PostgreSQL's hash of a partition key, so that dumped rows fit into the partitions that they come from.
+    """PostgreSQL's hash of a partition key, so that dumped rows restore into their original partitions.
 
-    `given` has the hashes that users' functions have computed, by their places in the key.
+    `given` maps key positions to hashes that user-defined functions have already computed.
+
     Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (compute_partition_hash_value).
     """
     found = 0

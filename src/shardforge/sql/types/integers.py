@@ -1,8 +1,9 @@
-"""Integers, and the types that are stored as integers: oid, xid, cid, xid8 and the reg* names of objects.
+"""Integers, and the types that are stored as integers: oid, xid, cid, xid8 and the reg* types.
 
-Names of functions and types are looked up in PostgreSQL's own catalogs; names of relations, schemas and roles need
-the database's catalog, which the settings may carry as an attribute `catalog` (with `regclass_out(oid)` and so on):
-without it such a value is read and written as a number, and a name is refused.
+Names of functions and types are looked up in PostgreSQL's built-in catalogs. Names of relations, schemas and roles need
+the database's catalog, which the settings may provide as the attribute `catalog` (with `regclass_out(oid)` and so on).
+Without it, such a value is read and written as a number, and a name is rejected.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{numutils,int,int8,oid,xid,regproc}.c.
 """
 
@@ -79,7 +80,7 @@ _IN_BASE = re.compile(r"\s*+(?:0[xX]([0-9a-fA-F]{1,16})|0([0-7]{1,21}))\s*+", re
 
 
 def _transaction_parser(name: str) -> Callable[[str], int]:
-    """The number of a transaction may be written as in C: 0x2A, 052."""
+    """Build the parser for transaction IDs, which also accepts C-style hex and octal: 0x2A, 052."""
     decimal = _unsigned_parser(name, 64)
 
     def parse(text: str) -> int:
@@ -116,7 +117,7 @@ def is_digits(text: str) -> bool:
 
 
 def written_oid(text: str) -> int | None:
-    """The oid of a number, or of the dash that stands for no object; None for a name. Raises: 22003."""
+    """Parse a numeric oid, or "-" (no object) as 0. Returns None for a name. Raises: 22003."""
     if text == "-":
         return 0
     if not is_digits(text):
@@ -224,7 +225,7 @@ def _reg_codec(oid: int, name: str) -> Codec:
             if is_digits(stripped):
                 return _parse_oid(stripped)
             if named:
-                found: int = getattr(session.catalog, f"{name}_in")(stripped)  # the catalog of now
+                found: int = getattr(session.catalog, f"{name}_in")(stripped)  # uses the current catalog
                 return found
             built_in = _BUILT_IN_NAMES.get(name)
             if built_in is not None:
@@ -254,7 +255,7 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
         return Array(values, (len(values),), (0,))
 
     def checked(value: Any) -> Any:
-        """Raises: 42804 for several dimensions, which array_agg gives a vector."""
+        """Reject a multidimensional array, which array_agg over vectors can produce. Raises: 42804."""
         if isinstance(value, Array) and len(value.dims) > 1:
             raise QueryError(f"array is not a valid {'oid' if element == oids.OID else 'int2'}vector", "42804")
         return value
@@ -285,7 +286,7 @@ CODECS = (
     _integer_codec(oids.OID, plain(_parse_oid), "!I"),
     _integer_codec(
         oids.XID, plain(lambda text: _parse_xid8(text) % 2**32), "!I"
-    ),  # the low bits of a transaction's number
+    ),  # the low 32 bits of a transaction ID
     _integer_codec(oids.CID, plain(_unsigned_parser("cid", 32)), "!I"),
     _integer_codec(oids.XID8, plain(_transaction_parser("xid8")), "!Q"),
     _reg_codec(oids.REGPROC, "regproc"),

@@ -1,6 +1,7 @@
-"""Numbers that are written with megabytes of digits or blanks, as short texts that every type reads alike. PURE.
+"""Shortens numeric literals with megabytes of digits or blanks to equivalent short ones. PURE.
 
-Python reads a number in one call, which never yields.
+Every number type parses the short text to the same result. This is needed because Python parses a number in a single
+call, which never yields.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from shardforge.scheduler import sliced
 from shardforge.sql.types.boolean import WHITESPACE
 
 DIGITS_MAX: Final = 200_000
-"""This is more digits than a numeric has, and more than decide how a float is rounded."""
+"""More digits than a numeric can hold, and more than can affect the rounding of a float."""
 _EXPONENT_DIGITS: Final = 10
-"""An exponent with more digits than this outweighs the digits of any text."""
+"""An exponent with more digits than this is out of range, regardless of the length of the mantissa."""
 
 _DIGITS: Final = re.compile(r"[0-9]*+")
 _ZEROS: Final = re.compile(r"[0.]*+")
@@ -22,7 +23,7 @@ _SIGN: Final = re.compile(r"[+-]?")
 
 
 def shortened(text: str) -> str:
-    """A short text for the same number, or with the same error. Of a non-number, the beginning and end remain."""
+    """Return a short text that parses to the same number or error. A non-number keeps its start and end."""
     if len(text) <= DIGITS_MAX:
         return text
     text = str(sliced.stripped(text, WHITESPACE))
@@ -38,15 +39,15 @@ def shortened(text: str) -> str:
     cut = min(first + DIGITS_MAX, end)
     digits = text[first:cut].replace(".", "") or "0"
     if point == len(text):
-        return text[:start] + digits  # out of the range of numeric and of the floats too, if it was cut
+        return text[:start] + digits  # if truncated, it is still out of range for numeric and the floats
     exponent += point - cut + (cut > point)
     if sliced.run_end(_ZEROS, text, cut) < end:
-        digits, exponent = digits + "1", exponent - 1  # for a float that would lie halfway between two
+        digits, exponent = digits + "1", exponent - 1  # a sticky digit, so that a float does not appear to be a tie
     return f"{text[:start]}{digits}e{exponent}"
 
 
 def _exponent(text: str, at: int) -> int | None:
-    """The exponent that stands from a place to the end, 0 for nothing; None for anything else."""
+    """Parse the exponent from `at` to the end of the text. Returns 0 if absent, and None if it is invalid."""
     if at == len(text):
         return 0
     start = sliced.run_end(_SIGN, text, at + 1)

@@ -1,4 +1,7 @@
-"""money: cents as an integer, written as the C locale has it. Source: PostgreSQL 15, src/backend/utils/adt/cash.c."""
+"""money, stored as integer cents and formatted for the C locale.
+
+Source: PostgreSQL 15, src/backend/utils/adt/cash.c.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +13,19 @@ from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 from shardforge.sql.types.tokens import check_short
 
 CENTS = range(-(1 << 63), 1 << 63)
-"""Amounts that there are."""
+"""The range of valid amounts."""
 _AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)", re.ASCII)
 
 
 def parse_money(text: str) -> int:
-    """cash_in: a sign or brackets, a dollar sign and commas may stand about the digits; half a cent is rounded up."""
+    """cash_in: accepts a sign or parentheses, a dollar sign and commas. Half a cent is rounded up."""
     check_short(text, "an amount of money")
     found = _AMOUNT.fullmatch(text)
     if found is None:
         raise invalid_input("money", text)
     sign, whole, fraction, rest = found.groups()
     digits = (fraction or "").replace(",", "").ljust(3, "0")
-    dollars = whole.replace(",", "").lstrip("0")[:20]  # so many digits are out of range already
+    dollars = whole.replace(",", "").lstrip("0")[:20]  # 20 digits are already out of range
     cents = int(dollars + digits[:2]) + (digits[2] >= "5")
     if sign in ("-", "(") or "-" in rest:
         cents = -cents

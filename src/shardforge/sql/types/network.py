@@ -1,8 +1,10 @@
-"""inet, cidr, macaddr and macaddr8.
+"""The network address types: inet, cidr, macaddr and macaddr8.
 
-All are kept as bytes whose order is the type's, so that keys and rows take them as they are. A `macaddr` is its octets.
-An `inet` or `cidr` is the family, the address without its host part, the length of the netmask and the whole address;
-IPv4 comes before IPv6. Source: PostgreSQL 15, src/backend/utils/adt/{network,mac,mac8,inet_net_pton,inet_cidr_ntop}.c.
+Values are bytes that sort in the type's order, so keys and rows store them unchanged. A `macaddr` is its octets. An
+`inet` or `cidr` consists of the family, the address with its host bits cleared, the netmask length and the full
+address. IPv4 sorts before IPv6.
+
+Source: PostgreSQL 15, src/backend/utils/adt/{network,mac,mac8,inet_net_pton,inet_cidr_ntop}.c.
 """
 
 from __future__ import annotations
@@ -29,11 +31,11 @@ class Network(NamedTuple):
     family: int
     address: int
     length: int
-    """Bits of the netmask."""
+    """The netmask length in bits."""
 
     @property
     def width(self) -> int:
-        """Bits of an address."""
+        """The address length in bits."""
         return 8 * _SIZES[self.family]
 
     @property
@@ -42,20 +44,20 @@ class Network(NamedTuple):
         return (1 << (self.width - self.length)) - 1
 
     def packed(self) -> bytes:
-        """The value as it is kept."""
+        """Encode the value in its stored form."""
         size = _SIZES[self.family]
         network = (self.address & ~self.host_mask).to_bytes(size, "big")
         return bytes((self.family,)) + network + bytes((self.length,)) + self.address.to_bytes(size, "big")
 
 
 def network_of(value: bytes) -> Network:
-    """The parts of a value."""
+    """Decode a stored value into its parts."""
     size = _SIZES[value[0]]
     return Network(value[0], int.from_bytes(value[-size:], "big"), value[size + 1])
 
 
 def mask_length(value: bytes) -> int:
-    """The bits of a value's netmask."""
+    """The netmask length of a stored value."""
     return value[len(value) // 2]
 
 
@@ -63,14 +65,14 @@ def mask_length(value: bytes) -> int:
 
 _V4 = re.compile(r"\d{1,3}(?:\.\d{1,3}){0,3}", re.ASCII)
 _PLAIN_V4 = re.compile(r"\.".join([r"(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
-"""A whole address without leading zeros."""
+"""A complete IPv4 address without leading zeros."""
 _OCTETS = {str(octet): bytes((octet,)) for octet in range(256)}
 _HEX = re.compile(r"0[xX]([0-9a-fA-F]{1,8})")
 _LENGTH = re.compile(r"\d{1,3}", re.ASCII)
 
 
 def _parse(text: str, *, is_cidr: bool) -> Network | None:
-    if len(text) > sliced.STRETCH:  # no address is so long, and each step would copy it
+    if len(text) > sliced.STRETCH:  # too long for an address, and each step below would copy it
         return None
     address, slash, given = text.partition("/")
     length = None
@@ -102,7 +104,7 @@ def _octets(address: str, *, is_cidr: bool) -> list[int]:
 
 
 def _class_length(octets: list[int]) -> int:
-    """The netmask of the address's class, from the time when addresses had classes."""
+    """The netmask length that the old classful addressing scheme implies for an address."""
     first = octets[0]
     if first >= 240:
         return 32
@@ -124,7 +126,7 @@ def _parse_v6(address: str, length: int | None) -> Network | None:
 
 def parse_inet(text: str) -> bytes:
     """inet_in."""
-    if (whole := _PLAIN_V4.fullmatch(text)) is not None:  # the commonest form, three times as fast
+    if (whole := _PLAIN_V4.fullmatch(text)) is not None:  # fast path for the most common form, three times as fast
         a, b, c, d = whole.groups()
         address = _OCTETS[a] + _OCTETS[b] + _OCTETS[c] + _OCTETS[d]
         return b"%c%b%c%b" % (V4, address, 32, address)
@@ -156,7 +158,7 @@ _ZEROS = re.compile(r"(?::0){2,}:")
 
 
 def address_text(value: bytes) -> str:
-    """The address alone."""
+    """Format the address without its netmask."""
     if value[0] == V4:
         return _dotted(value)
     text = ":%x:%x:%x:%x:%x:%x:%x:%x:" % unpack("!8H", value[-16:])  # noqa: UP031 - it takes the tuple as it is

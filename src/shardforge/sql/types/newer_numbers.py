@@ -1,6 +1,8 @@
-"""Numbers as PostgreSQL 16 reads them from text: `1_000`, `0x1F`, `0o17` and `0b11`. PURE.
+"""The number input syntax added in PostgreSQL 16: `1_000`, `0x1F`, `0o17` and `0b11`. PURE.
 
-A program for 15 may rely on the error, so only a database that reports 16 or more takes them.
+A program written for 15 may rely on these being errors, so only a database that reports version 16 or later accepts
+them.
+
 Source: PostgreSQL 16, chapter 4.1.2.6 (numeric constants).
 """
 
@@ -17,14 +19,14 @@ from shardforge.sql.types.base import Input, TypeSettings, reported_version
 
 _SINCE: Final = 16
 _LENGTH_MAX: Final = 10_000
-"""A change of base takes time by the square of the length."""
+"""Longer texts are rejected, because base conversion takes quadratic time."""
 _DIGITS: Final = "[0-9](?:_?[0-9])*"
 _DECIMAL: Final = re.compile(rf"[+-]?(?:{_DIGITS}(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?")
 _IN_BASE: Final = re.compile("[+-]?0(?:[xX](?:_?[0-9a-fA-F])+|[oO](?:_?[0-7])+|[bB](?:_?[01])+)")
 
 
 def by_version(parse: Input) -> Callable[[TypeSettings], Input]:
-    """`Codec.input` for a type whose plain decimal texts `parse` reads."""
+    """Build a version-dependent `Codec.input` from a parser for plain decimal text."""
 
     def parse_newer(text: str) -> Any:
         try:
@@ -42,7 +44,7 @@ def by_version(parse: Input) -> Callable[[TypeSettings], Input]:
 
 
 def _plain(text: str) -> str | None:
-    """The same number in decimal digits without underscores; None if the text is no number."""
+    """Rewrite a number in decimal digits without underscores. Returns None if the text is not a number."""
     if len(text) > _LENGTH_MAX:
         return None
     number = text.strip(BLANKS)

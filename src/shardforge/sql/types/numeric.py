@@ -1,6 +1,8 @@
-"""numeric: text, binary form, modifiers and order. A value is a Decimal whose exponent, never above 0, is its scale.
+"""The text form, binary form, modifiers and ordering of numeric.
 
-No negative zero and no signalling NaN exists. Arithmetic is in `sql.functions.numbers.numeric`.
+A value is a Decimal whose exponent is the negated scale and is never positive. It is never a negative zero or a
+signalling NaN. Arithmetic is in `sql.functions.numbers.numeric`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/numeric.c (numeric_in, numeric_recv, apply_typmod).
 """
 
@@ -20,12 +22,12 @@ from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.newer_numbers import by_version
 
 WEIGHT_MAX = 131_072
-"""Digits before the decimal point."""
+"""The maximum number of digits before the decimal point."""
 SCALE_MAX = 16_383
 PRECISION_TYPMOD_MAX = 1000
 
 EXACT = Context(prec=400_000, rounding=ROUND_HALF_UP, Emax=MAX_EMAX, Emin=MIN_EMIN, clamp=0, traps=[])
-"""Enough digits for any sum or product of two values; ties round away from zero, as everywhere in numeric."""
+"""A context precise enough for any sum or product of two values. Ties round away from zero, as in numeric."""
 
 NAN = Decimal("NaN")
 INFINITY = Decimal("Infinity")
@@ -44,12 +46,12 @@ _PLAIN = re.compile(r"[+-]?[0-9]{1,100}(?:\.[0-9]{1,100})?")
 
 
 def overflow() -> QueryError:
-    """22003: no numeric can hold the value."""
+    """Build the error (22003) for a value that is too large for numeric."""
     return QueryError("value overflows numeric format", "22003")
 
 
 def checked(value: Decimal) -> Decimal:
-    """`value` as numeric keeps it: no positive exponent, no negative zero, within the format's range."""
+    """Normalize a value (no positive exponent, no negative zero) and check that it is in range."""
     if not value.is_finite():
         return value
     exponent: Any = value.as_tuple().exponent
@@ -124,7 +126,7 @@ def numeric_typmod_in(numbers: list[int]) -> int:
 
 
 def precision_and_scale(typmod: int) -> tuple[int, int]:
-    """The two numbers of a typmod; the scale may be negative."""
+    """Decode a typmod into precision and scale. The scale may be negative."""
     packed = typmod - 4
     return (packed >> 16) & 0xFFFF, ((packed & 0x7FF) ^ 1024) - 1024
 
@@ -134,7 +136,7 @@ def _typmod_out(typmod: int) -> str:
 
 
 def numeric_coercion(typmod: int, explicit: bool) -> Coercion:
-    """Round to the modifier's scale, and refuse what does not fit its precision, explicit or not."""
+    """Round to the modifier's scale, and reject values that exceed its precision, even in an explicit cast."""
     del explicit
     precision, scale = precision_and_scale(typmod)
     unit = quantum(scale)
@@ -186,16 +188,16 @@ def receive_numeric(data: bytes) -> Decimal:
         raise bad_binary('invalid digit in external "numeric" value')
     number = ("%04d" * count) % digits or "0"
     value = Decimal(number).scaleb(4 * (weight - count + 1), EXACT)
-    # Excess digits are cut, not rounded, as numeric_recv does.
+    # Excess digits are truncated, not rounded, as in numeric_recv.
     value = value.quantize(quantum(scale), "ROUND_DOWN", EXACT)
-    return value.copy_negate() if sign and value else value  # no weight of 16 bits overflows
+    return value.copy_negate() if sign and value else value  # a 16-bit weight cannot overflow
 
 
 def send_numeric(value: Decimal) -> bytes:
     """numeric_send."""
     if not value.is_finite():
         sign = 0xC000 if value.is_nan() else 0xD000 if value > 0 else 0xF000
-        # numeric_send reads an infinity's scale bits as they stand: 32.
+        # PostgreSQL's numeric_send reads an infinity's scale bits unchanged, which yields 32.
         return _HEADER.pack(0, 0, sign, 0 if value.is_nan() else 32)
     scale = scale_of(value)
     whole, _, fraction = f"{value.copy_abs():f}".partition(".")
@@ -215,7 +217,7 @@ def send_numeric(value: Decimal) -> bytes:
 
 
 def numeric_sort_key(value: Decimal) -> tuple[int, Decimal]:
-    """NaN equals itself and follows even Infinity."""
+    """A sort key under which NaN equals itself and sorts after everything, including Infinity."""
     return (1, Decimal(0)) if value.is_nan() else (0, value)
 
 

@@ -1,4 +1,4 @@
-"""Oids of the types that code names, as plain integers (`registry` has the `SqlType` objects)."""
+"""The oids of the types that code refers to, as plain integers. `registry` has the `SqlType` objects."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""pg_lsn, pg_snapshot and txid_snapshot: places in the history of a PostgreSQL server, as values.
+"""pg_lsn, pg_snapshot and txid_snapshot, the types for WAL positions and transaction snapshots.
 
-Applications keep them in tables. A pg_lsn is a number. A snapshot is its text, `xmin:xmax:running,running`.
+Applications store them in tables. A pg_lsn is represented as an integer, and a snapshot as its text,
+`xmin:xmax:running,running`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c.
 """
 
@@ -34,7 +36,7 @@ def _parse_lsn(text: str) -> int:
 
 
 def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
-    """(the first transaction that runs, the first that has not begun, those that run). Raises: 22P02."""
+    """Parse a snapshot into xmin, xmax and the IDs of the running transactions. Raises: 22P02."""
     bounds = _BOUNDS.match(text)
     if bounds is None:
         raise invalid_input("pg_snapshot", text)
@@ -50,8 +52,8 @@ def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
 
 
 def _snapshot(first: int, end: int, running: Sequence[int]) -> str | None:
-    """The value; None for numbers that make no snapshot."""
-    if not first % 2**32 or not end % 2**32:  # no epoch has the xid 0
+    """Build a snapshot's canonical text. Returns None if the numbers do not form a valid snapshot."""
+    if not first % 2**32 or not end % 2**32:  # xid 0 is invalid in every epoch
         return None
     if not first <= end < 1 << 64 or (running and any(starmap(gt, pairwise(chain([first], running, [end - 1]))))):
         return None

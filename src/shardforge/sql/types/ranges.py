@@ -1,8 +1,10 @@
-"""Ranges and multiranges over any type with an order: text, binary form, and the making of ranges.
+"""The text form, binary form and construction of ranges and multiranges over any ordered type.
 
-`Bounds` is what there is to know of the ranges over one type. The ends of ranges compare as tuples: (1, the value's
-sort key, side), where side is -1 just before the value, 0 at it and 1 just behind it; without a bound it is (0,) or
-(2,). So `[1,5)` reaches from (1, 1, 0) to (1, 5, -1). Ranges over integers and days are kept in the form `[a,b)`.
+`Bounds` holds the operations for the ranges of one type. Range bounds are compared as `Place` tuples of the form (1,
+the value's sort key, side), where side is -1 for just before the value, 0 for the value itself and 1 for just after it.
+An infinite lower bound is (0,), and an infinite upper bound is (2,). For example, `[1,5)` extends from (1, 1, 0) to (1,
+5, -1). Ranges of integers and dates are canonicalized to the form `[a,b)`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{rangetypes,multirangetypes}.c.
 """
 
@@ -77,7 +79,7 @@ class Bounds:
         self._following = _FOLLOWING.get(range_oid)
 
     def make(self, lower: Any, upper: Any, *, lower_inc: bool, upper_inc: bool) -> Range:
-        """The range between two values; None: without a bound there. Raises: 22000, 22003 and 22008."""
+        """Build a canonical range. A bound of None is infinite. Raises: 22000, 22003 and 22008."""
         if lower is not None and upper is not None:
             first, last = self.key(lower), self.key(upper)
             if last < first:
@@ -110,11 +112,11 @@ class Bounds:
         return (0,) if value.flags & EMPTY_FLAG else (1, self.begin(value), self.end(value))
 
     def touches(self, end: Place, begin: Place) -> bool:
-        """Whether nothing lies between the end of a range and the beginning of another, and they share nothing."""
+        """Whether a range's end and another's start are adjacent, with neither a gap nor an overlap."""
         return end[:2] == begin[:2] and (end[2] == 0) != (begin[2] == 0)
 
     def united(self, ranges: Iterable[Range]) -> Multirange:
-        """The ranges in order, those that overlap or touch as one."""
+        """Sort ranges, and merge those that overlap or are adjacent."""
         return frozen(self._united(in_order(list_of(r for r in ranges if not r.flags & EMPTY_FLAG), self.sort_key)))
 
     def _united(self, ranges: Iterable[Range]) -> Iterator[Range]:
@@ -132,14 +134,14 @@ class Bounds:
             yield found
 
     def merged(self, a: Range, b: Range) -> Range:
-        """The smallest range that holds both. Of equal bounds it has those of the second."""
+        """Return the smallest range that contains both. Where bounds are equal, those of `b` are used."""
         if (a.flags | b.flags) & EMPTY_FLAG:
             return b if a.flags & EMPTY_FLAG else a
         first = a if self.begin(a) < self.begin(b) else b
         return spanning(first, a if self.end(a) > self.end(b) else b)
 
     def holder(self, ranges: Sequence[Range], place: Place) -> Range | None:
-        """The last of ordered ranges that begins at a place or before it."""
+        """Return the last of the sorted ranges that starts at or before `place`, or None."""
         found = bisect_right(ranges, place, key=self.begin)
         return ranges[found - 1] if found else None
 
@@ -202,7 +204,7 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
 
 
 def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
-    """range_in. Raises: 22P02, and what reading a bound raises."""
+    """range_in. Raises: 22P02, and any error from parsing a bound."""
     start = _behind_space(text, 0)
     if not text.startswith(("[", "("), start):
         if text[start : start + 5].lower() != "empty":
@@ -254,12 +256,12 @@ _PART: Final = TokenPattern(
 
 
 def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) -> Multirange:
-    """multirange_in. Raises: 22P02, and what reading a range raises."""
+    """multirange_in. Raises: 22P02, and any error from parsing a range."""
     return bounds.united(map(read, _parts(text)))
 
 
 def _parts(text: str) -> Iterator[str]:
-    """The texts of the ranges in that of a multirange. Raises: 22P02."""
+    """Split a multirange literal into its range literals. Raises: 22P02."""
     start = _behind_space(text, 0)
     if not text.startswith("{", start):
         raise _malformed(text, "Missing left brace.", "multirange")

@@ -1,8 +1,9 @@
-"""record, void and composite types. A record is written, sent and ordered by its fields' types, which a `Record` value
-carries.
+"""record, void and composite types.
 
-Reading an anonymous record is impossible, in PostgreSQL too. The fields of a composite type are for the catalog of a
-session to tell (`TypeSettings`).
+A record is formatted, sent and ordered according to its field types, which each `Record` value carries. As in
+PostgreSQL, an anonymous record cannot be parsed. The fields of a composite type come from the session's catalog
+(`TypeSettings`).
+
 Source: PostgreSQL 15, src/backend/utils/adt/rowtypes.c.
 """
 
@@ -28,7 +29,7 @@ from shardforge.sql.types.values import Array, Record
 _QUOTED = re.compile(r'["\\(),\s]', re.ASCII)
 _PLAIN = re.compile(r'[^"\\,)]{1,8192}')
 FIELD_LENGTH_MAX = 1 << 27
-"""The limit on a field's text. Each level of nesting doubles the quotes, so it could grow without bound."""
+"""The maximum length of a field's text. Each nesting level doubles the quotes, so text can grow exponentially."""
 
 
 def field_types(value: Sequence[Any]) -> tuple[int, ...]:
@@ -79,7 +80,7 @@ def _refuse_receive(data: bytes) -> Any:
 
 
 def _binary(settings: TypeSettings, value: Sequence[Any], told: Sequence[int]) -> bytes:
-    """record_send. `told`: the type that the client is told for each field."""
+    """record_send. `told` holds the type oid that is reported to the client for each field."""
     pieces = [struct.pack("!i", len(value))]
     for item, oid, shown in zip(value, field_types(value), told, strict=True):
         if item is None:
@@ -95,7 +96,7 @@ def _sender(settings: TypeSettings) -> Send:
 
 
 def parse_record(text: str) -> list[str | None]:
-    """The fields of record_in's text. Raises: 22P02."""
+    """Split a record literal into its field texts, as record_in does. Raises: 22P02."""
 
     def malformed(detail: str) -> QueryError:
         return QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
@@ -120,7 +121,7 @@ def parse_record(text: str) -> list[str | None]:
 
 
 def _field(text: str, at: int) -> tuple[str | None, int]:
-    """(a field from `at` on, where its comma or bracket is); None for one without a character."""
+    """Parse the field at `at`. Returns its text (None if empty) and the position of the delimiter after it."""
     if text[at : at + 1] in (",", ")"):
         return None, at
     found = ""
@@ -145,7 +146,7 @@ def _field(text: str, at: int) -> tuple[str | None, int]:
 
 
 def check_count(text: str, given: int, wanted: int) -> None:
-    """Raises: 22P02 for a literal with more or fewer fields than its type."""
+    """Check that a literal has as many fields as its type. Raises: 22P02."""
     if given != wanted:
         detail = f"Too {'few' if given < wanted else 'many'} columns."
         raise QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
@@ -155,13 +156,13 @@ def composite_fields(settings: TypeSettings, oid: int) -> tuple[tuple[str, int, 
     """(name, type, modifier) of the fields of a composite type."""
     session: Any = settings
     if getattr(session, "catalog", None) is None:
-        raise unsupported("a composite value where no catalog is at hand")
+        raise unsupported("a composite value in a context without a catalog")
     found: tuple[tuple[str, int, int], ...] = session.catalog.row_fields(oid)
     return found
 
 
 def _declared_types(settings: TypeSettings, oid: int) -> tuple[int, ...]:
-    """The types of a row type's fields as pg_attribute has them: domains, not the types below. () without a catalog."""
+    """Return a row type's field types as in pg_attribute (domains, not base types), or () without a catalog."""
     catalog: Any = getattr(settings, "catalog", None)
     found: tuple[int, ...] = () if catalog is None else catalog.declared_types(oid)
     return found
@@ -234,14 +235,14 @@ def composite_codec(oid: int) -> Codec:
 
 
 def session_type(settings: TypeSettings, oid: int) -> str:
-    """A type's name as a session knows it."""
+    """Return a type's name according to the session's catalog."""
     session: Any = settings
     shown: str = session.catalog.format_type(oid, None)
     return shown
 
 
 def changed_records(value: Any, oid: int, change: Callable[[Record, int], Record]) -> Any:
-    """The value with `change(record, its type)` in place of each composite value in it, the innermost first."""
+    """Replace each composite value within `value` by `change(record, its type)`, innermost first."""
     if value is None or oid not in RECORD_OIDS:
         return value
     if isinstance(value, Array):
@@ -256,7 +257,7 @@ def _identity(value: Any) -> Any:
 
 
 def record_sort_key(value: Sequence[Any]) -> tuple[Any, ...]:
-    """Field by field; NULLs are equal to each other and follow every value."""
+    """A sort key that compares field by field. NULLs equal each other and sort last."""
     keys: list[Callable[[Any], Any]] = [codec(oid).sort_key or _identity for oid in field_types(value)]
     return tuple((1,) if item is None else (0, key(item)) for item, key in zip(value, keys, strict=True))
 

@@ -1,9 +1,10 @@
-"""The alphabet in which a regular expression is written for the matchers, and in which they see the text.
+"""Renumbers Unicode characters so that regular expression character classes become compact.
 
-`\\w` has 761 runs of code points. Written out, each use costs milliseconds to compile, and RE2 refuses `\\w{1,255}`.
-So an expression with classes gets another alphabet: the characters beyond ASCII are renumbered such that those of the
-same classes are neighbours. Every class is then a few runs. The renumbering is one to one, so places, equality and
-backreferences stay as they are, and a text of ASCII needs no translation.
+`\\w` consists of 761 code point ranges. Written out, each use takes milliseconds to compile, and RE2 rejects
+`\\w{1,255}`. An expression with classes is therefore compiled in a different alphabet, into which the text is also
+translated. In it, non-ASCII characters that belong to the same classes are adjacent, so every class is only a few
+ranges. The renumbering is one-to-one, so it preserves positions, equality and backreferences, and ASCII text needs no
+translation.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ _SURROGATES: Final = range(0xD800, 0xE000)
 
 
 class Alphabet:
-    """Unicode's own order."""
+    """The identity alphabet, in Unicode order."""
 
     def text(self, text: str) -> str:
-        """A text in this alphabet."""
+        """Translate a text into this alphabet."""
         return text
 
     def run(self, low: int, high: int) -> Ranges:
-        """The characters from one to another, in this alphabet."""
+        """Translate the character range from `low` to `high` into this alphabet."""
         return ((low, high),)
 
     def members_of(self, name: str) -> Ranges:
@@ -40,20 +41,20 @@ class Alphabet:
         return letters.members_of(name)
 
     def lower(self, text: str) -> str:
-        """A text in lower case, before its translation."""
+        """Convert an untranslated text to lower case."""
         return letters.lower(text)
 
     def upper(self, text: str) -> str:
-        """A text in upper case, before its translation."""
+        """Convert an untranslated text to upper case."""
         return letters.upper(text)
 
     def case_pairs(self) -> Ranges:
-        """Each character that has another case, with that one."""
+        """Pairs of each cased character and its other case."""
         return letters.case_pairs()
 
 
 class _Ascii(Alphabet):
-    """Unicode's order under COLLATE "C", where no character beyond ASCII has a case, or a class other than `cntrl`."""
+    """The alphabet for COLLATE "C", where non-ASCII characters have no case and no class except `cntrl`."""
 
     def members_of(self, name: str) -> Ranges:
         """The characters of a class."""
@@ -74,7 +75,7 @@ class _Ascii(Alphabet):
 
 
 class _ByClass(Alphabet):
-    """The characters of a *kind*, which are in the same classes, follow each other in Unicode's order."""
+    """The renumbered alphabet. Characters in the same classes (one *kind*) are adjacent, in Unicode order."""
 
     def __init__(self) -> None:
         classes = {name: _edges(letters.members_of(name)) for name in sorted(letters.CLASSES)}
@@ -86,11 +87,11 @@ class _ByClass(Alphabet):
                 kinds[kind].append(range(start, stop))
                 yield_point()
         self._kinds: dict[tuple[str, ...], list[tuple[range, int]]] = defaultdict(list)
-        """The runs of each kind, each with the new number of its first character."""
+        """The code point ranges of each kind, each with the new number of its first character."""
         number = _BEYOND_ASCII
         for kind, runs in kinds.items():
             for run in runs:
-                # The new numbers step over the surrogates too.
+                # The new numbers also skip the surrogates.
                 room = _SURROGATES.start - number if number <= _SURROGATES.start else len(run)
                 for piece in filter(None, (run[:room], run[room:])):
                     number = _SURROGATES.stop if number == _SURROGATES.start else number
@@ -146,5 +147,5 @@ ASCII: Final = _Ascii()
 
 @cache
 def by_class() -> Alphabet:
-    """The alphabet for expressions with classes of letters."""
+    """Return the renumbered alphabet, for expressions that use letter classes."""
     return _ByClass()

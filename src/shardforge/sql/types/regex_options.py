@@ -1,4 +1,4 @@
-"""The options of a regular expression: the letters of its flags argument, or of (?...) at its start.
+"""Parses regular expression options, given as letters in the flags argument or in a leading (?...).
 
 Source: PostgreSQL 15, table 9.24.
 """
@@ -19,13 +19,13 @@ _LAYOUT = re.compile(rf"{_COMMENT}|#[^\n]*|[{WIDE_BLANKS}]", re.DOTALL)
 
 
 def without_comments(pattern: str, *, expanded: bool) -> str:
-    """An expression without its comments; an expanded one also without the white space between its parts."""
+    """Strip the comments from an expression and, if it uses expanded syntax, the white space too."""
     return (_LAYOUT if expanded else _COMMENTS).sub(lambda found: found[1] or "", pattern)
 
 
 @dataclass(slots=True)
 class Flags:
-    """Options, as the flags argument or (?...) at the start give them."""
+    """The options that the flags argument or a leading (?...) can set."""
 
     ignore_case: bool = False
     dot_newline: bool = True
@@ -34,7 +34,7 @@ class Flags:
     expanded: bool = False
 
     def apply(self, letters: str) -> None:
-        """Take option letters; 22023 for one that is none, 0A000 for one without a counterpart."""
+        """Apply option letters. Raises: 22023 for an invalid letter, 0A000 for an unsupported one."""
         for letter in each(letters):
             match letter:
                 case "i":
@@ -62,6 +62,6 @@ class Flags:
 
 
 def xquery_options(flags: str) -> str:
-    """The option letters for the flags of jsonpath's LIKE_REGEX, which are XQuery's."""
+    """Convert the XQuery flags of jsonpath's LIKE_REGEX to option letters."""
     lines = ("w" if "m" in flags else "s") if "s" in flags else ("n" if "m" in flags else "p")
     return lines + "".join(flag for flag in "iq" if flag in flags)

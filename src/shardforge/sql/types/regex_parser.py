@@ -1,7 +1,8 @@
-"""PostgreSQL's advanced regular expressions (ARE), parsed and written again for `re`, `regex` and RE2.
+"""Parses PostgreSQL's advanced regular expressions (AREs) and rewrites them for `re`, `regex` and RE2.
 
-What is written leaves nothing to these libraries' own ideas of letters and cases: classes and the cases of a character
-are spelled out, from `letters`. The one difference between their syntaxes is the end of the text, `\\Z`.
+The output does not depend on those libraries' own definitions of letters and case: classes and case variants are
+spelled out explicitly, using `letters`. The only syntax in which the libraries differ is the end-of-text anchor, `\\Z`.
+
 Source: PostgreSQL 15, chapter 9.7.3, and src/backend/regex/regc_locale.c.
 """
 
@@ -28,12 +29,12 @@ LONGER, SHORTER = 1, 2
 _NEWLINE: Final = (0x0A, 0x0A)
 _NAMES_LETTERS: Final = re.compile(r"\\[wWmMyY]|\[:")
 UNDER_C: Final = "\0"
-"""A prefix of an expression that has the classes and cases of COLLATE "C". No text of SQL has this character."""
+"""A prefix that makes an expression use the classes and cases of COLLATE "C". SQL text never contains it."""
 _MANY = 1000
 _NO_GROUP = re.compile(r"(?!\()|\(\?<?[=!]")
-"""An atom that looks at its surroundings, and so cannot be repeated unless it stands in a group."""
+"""Matches the start of a bare constraint or lookaround, which can be quantified only inside a group."""
 _SHORTHANDS = {"d": "digit", "s": "space", "w": "word", "D": "digit", "S": "space", "W": "word"}
-"""The capital letters mean all other characters."""
+"""The class of each shorthand escape. An upper-case letter denotes the complement."""
 _ESCAPES = {
     "a": "\a",
     "b": "\b",
@@ -51,17 +52,17 @@ _BOUNDARIES = {
     "y": "(?:(?<!{0})(?={0})|(?<={0})(?!{0}))",
     "Y": "(?:(?<={0})(?={0})|(?<!{0})(?!{0}))",
 }
-"""Constraints about words, around the set of their characters."""
+"""Templates for the word-boundary constraints. `{0}` is the class of word characters."""
 
 
 def invalid(why: str) -> QueryError:
-    """2201B, in PostgreSQL's words."""
+    """Build the error (2201B) for an invalid regular expression, with PostgreSQL's wording."""
     return QueryError(f"invalid regular expression: {why}", "2201B")
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """An atom and its quantifier. `prefers`: LONGER or SHORTER, 0 without one; `branches`: what parentheses hold."""
+    """An atom and its quantifier. `prefers` is LONGER, SHORTER or 0, and `branches` is a group's contents."""
 
     text: str
     low: int = 1
@@ -70,7 +71,7 @@ class Part:
     group: int = 0
     branches: Branches = ()
     reference: int = 0
-    """The group that a backreference names."""
+    """The group that a backreference refers to."""
 
 
 type Branches = tuple[tuple[Part, ...], ...]
@@ -78,26 +79,26 @@ type Branches = tuple[tuple[Part, ...], ...]
 
 @dataclass(slots=True)
 class Node:
-    """Part of an expression: its form for the matchers and what matching it can be like."""
+    """A parsed subexpression: its rewritten text, and the properties that determine how it must be matched."""
 
     text: str
     shortest: int
     longest: int | None
-    """Lengths that it can match; None is unbounded."""
+    """The minimum and maximum match lengths. None means unbounded."""
     greedy: bool | None = None
-    """The part's preference: longest (True), shortest (False), or none of its own."""
+    """Whether it prefers the longest (True) or shortest (False) match, or has no preference (None)."""
     literal: str | None = None
     capturing: bool = False
     mixed: bool = False
-    """Holds preferences that differ inside a group: submatches could differ from PostgreSQL's."""
+    """Whether a group contains conflicting preferences, so that submatches could differ from PostgreSQL's."""
     competing: bool = False
-    """Holds branches of which more than one could match at a position."""
+    """Whether it has alternatives of which more than one could match at the same position."""
     constraint: bool = False
-    """Looks at what surrounds the match's end, so that the text must not be cut there."""
+    """Whether it inspects the context around the match's end, so that the text must not be truncated there."""
     ends_text: bool = False
-    """Can match only up to the end of the text."""
+    """Whether every match must end at the end of the text."""
     first: str | None = None
-    """The only character that it can begin with, if there is one."""
+    """The character with which every match starts, if there is only one."""
     choices: int = 0
     """The number of choices that a backtracking matcher has to make."""
     group: int = 0
@@ -105,7 +106,7 @@ class Node:
     branches: Branches = ()
     """The branches inside a group."""
     reference: int = 0
-    """The group that it names, if it is a backreference."""
+    """The group that it refers to, if it is a backreference."""
 
     @property
     def fixed(self) -> bool:
@@ -115,11 +116,11 @@ class Node:
 _QUANTIFIER = re.compile(r"(?:([*+?])|\{([0-9]+)(?:(,)([0-9]*))?\})(\?)?")
 _REPETITION = re.compile(r"\{[0-9]")
 PARTS_MAX = 43_000
-"""PostgreSQL finds an expression with more characters in a row too complex."""
+"""PostgreSQL rejects a concatenation of more atoms than this as too complex."""
 
 
 class _Parser:
-    """Recursive descent over one expression."""
+    """A recursive-descent parser for one expression."""
 
     def __init__(self, source: str, flags: Flags, alphabet: Alphabet) -> None:
         self.source = source
@@ -131,7 +132,7 @@ class _Parser:
         self.closed: set[int] = set()
         self.in_lookaround = 0
         self.lazy = False
-        """Whether some quantifier prefers the shortest."""
+        """Whether any quantifier is non-greedy."""
 
     def peek(self, text: str) -> bool:
         return self.source.startswith(text, self.at)
@@ -176,7 +177,7 @@ class _Parser:
         fixed_count = low == high
         prefers = 0 if text.startswith("{") and "," not in text else LONGER if greedy else SHORTER
         part = Part(atom.text, low, high, prefers, atom.group, atom.branches, atom.reference)
-        # A backreference fails if its group took no part, even where it may be left out.
+        # A backreference to a group that did not participate fails, even if the backreference is optional.
         condition = f"(?({atom.reference})|(?!))" if atom.reference and low == 0 and high != 0 else ""
         return Node(
             condition + atom.text + text,
@@ -287,7 +288,7 @@ class _Parser:
         inner = self.expression(nested=True)
         self.in_lookaround -= 1
         self.close()
-        # Only `regex` looks behind by a length that varies.
+        # Only `regex` supports variable-length lookbehind.
         choices = _MANY if "<" in opening and not inner.fixed else inner.choices
         return Node(f"({opening}{inner.text})", 0, 0, constraint=True, choices=choices)
 
@@ -321,7 +322,7 @@ class _Parser:
         return self.character(self.character_escape())
 
     def character_escape(self) -> str:
-        """The character that an escape stands for; `at` is after the backslash."""
+        """Parse an escape and return the character that it denotes. `at` is just after the backslash."""
         match = re.compile(
             r"u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|x([0-9a-fA-F]+)|c(.)|(0[0-7]{0,2}|[0-7]{2,3})|(.)",
             re.DOTALL,
@@ -391,7 +392,7 @@ class _Parser:
         return tuple(run for low, high in runs for run in self.alphabet.run(low, high))
 
     def bracket_class(self) -> Ranges | None:
-        """The characters of the class that stands here, if one does."""
+        """Parse a character class at the current position. Returns None if there is none."""
         if self.peek("\\") and (letter := self.source[self.at + 1 : self.at + 2]) in _SHORTHANDS:
             self.at += 2
             members = self.alphabet.members_of(_SHORTHANDS[letter])
@@ -423,7 +424,7 @@ class _Parser:
 
 
 def _all_but(members: Ranges) -> str:
-    """The expression for a character that is not in a set; `re` compiles that faster than the set's complement."""
+    """Return a negated bracket expression for a set, which `re` compiles faster than an explicit complement."""
     inside = letters.bracketed(members)[1:]
     return "[" + (inside[1:] if inside.startswith("^") else f"^{inside}")
 
@@ -434,7 +435,7 @@ def _cases(char: str, alphabet: Alphabet) -> set[int]:
 
 
 def _other_cases(low: int, high: int, alphabet: Alphabet) -> Iterator[int]:
-    """The other cases of the characters of a range."""
+    """Yield the case variants of a range's characters that lie outside the range."""
     if high - low < ROWS:
         cases = (code for member in range(low, high + 1) for code in _cases(chr(member), alphabet))
         return (code for code in cases if not low <= code <= high)
@@ -479,7 +480,7 @@ def _alternatives(branches: list[Node]) -> Node:
     parts = tuple(branch.branches[0] for branch in each(branches))
     literal = all(branch.literal is not None for branch in each(branches))
     if literal:
-        # Longest first is PostgreSQL's preference, and for literals it can be had by order.
+        # PostgreSQL prefers the longest alternative. For literals, sorting by length has the same effect.
         branches = Pile(in_order(branches, lambda branch: -branch.shortest))
     longest: int | None = 0
     for branch in each(branches):
@@ -505,21 +506,21 @@ def _alternatives(branches: list[Node]) -> Node:
 
 
 class Parsed(NamedTuple):
-    """An expression, and what texts need before it is matched with them."""
+    """A parsed expression, and the preprocessing that a text needs before it is matched."""
 
     root: Node
     groups: int
     lazy: bool
-    """Whether some quantifier prefers the shortest."""
+    """Whether any quantifier is non-greedy."""
     alphabet: Alphabet
     lowers: bool
-    """Whether texts are matched in lower case: so a backreference ignores case."""
+    """Whether texts are lower-cased before matching, which makes backreferences case-insensitive."""
 
 
 def parse_regex(source: str, options: str = "", alphabet: Alphabet | None = None) -> Parsed:
-    """An expression under options (i, n, s ...; not g), by default in the alphabet that suits it.
+    """Parse an expression with options (i, n, s ..., but not g). By default, the best alphabet is chosen.
 
-    Raises: 2201B, 22023 for an option, 0A000.
+    Raises: 2201B, 22023 for an invalid option, 0A000.
     """
     flags = Flags()
     flags.apply(options)
@@ -538,7 +539,7 @@ def parse_regex(source: str, options: str = "", alphabet: Alphabet | None = None
 
 
 def _behind_prefixes(source: str, flags: Flags) -> str:
-    """An expression without its director (***:) and embedded options, which change `flags`."""
+    """Strip the director (***:) and embedded options from an expression, and apply them to `flags`."""
     if source.startswith("***="):
         flags.quote = True
         return source[4:]

@@ -1,15 +1,16 @@
-"""Every SQL type by oid and name, and the way its values are read, written, ordered and cut to length.
+"""The registry of SQL types by oid and name, and of the codecs that parse, format, order and coerce values.
 
-To add types, write a module of this package that holds `CODECS: tuple[Codec, ...]` (see `base.Codec`), and
-list its name and oids in `_MODULES` below. The module is imported when one of its types is first used. Array
-and range types need no entry: `array.array_codec` and `ranges.range_codec` make their codecs from those below them.
+To add types, write a module in this package that defines `CODECS: tuple[Codec, ...]` (see `base.Codec`), and list its
+name and oids in `_MODULES` below. The module is imported when one of its types is first used. Array and range types
+need no entry: `array.array_codec` and `ranges.range_codec` derive their codecs from the element type or subtype.
 
-Enums, ranges and composite types that users have made are what their oids say (`storedtypes`): here they have names
-only as stored text spells them. What they are called, and which labels or fields they have, is for the catalog of a
-session to say (`TypeSettings.catalog`).
+The kind of a user-defined enum, range or composite type is encoded in its oid (`storedtypes`). The registry knows such
+a type only by the oid-based name that stored text uses. Its real name, labels and fields come from a session's catalog
+(`TypeSettings.catalog`).
 
-Constants in capitals are `SqlType` objects; `oids` has the same names as integers. A type that exists in PostgreSQL
-and has no codec can be named, but reading, writing or storing it is refused (0A000).
+The upper-case constants are `SqlType` objects, and `oids` has the same names as integers. A PostgreSQL type that has no
+codec can be named, but reading, writing or storing a value of it raises 0A000.
+
 Source: PostgreSQL 15, pg_type and src/backend/utils/adt/format_type.c.
 """
 
@@ -121,9 +122,9 @@ STORED_RANGE = "pg_catalog.range_"
 STORED_COMPOSITE = "pg_catalog.composite_"
 """The prefix of a composite type in stored text."""
 UNNAMED = "???"
-"""The placeholder name of a type whose real name only a catalog knows."""
+"""The placeholder name for a type whose real name is available only from a catalog."""
 FIRST_ROW_TYPE = 10_000
-"""The row types of catalog tables begin here, but for the few in `_FIXED_ROW_TYPES`."""
+"""The first oid of the row types of catalog tables, except for the few in `_FIXED_ROW_TYPES`."""
 _FIXED_ROW_TYPES = (71, 75, 81, 83, 1248, 2842, 2843, 4066, 6101)
 
 TIMESTAMPTZ = _TYPES[oids.TIMESTAMPTZ]
@@ -136,7 +137,7 @@ def all_types() -> tuple[SqlType, ...]:
 
 
 def find_type(oid: int) -> SqlType | None:
-    """The type with this oid, but for row types of PostgreSQL's own tables and what is made over them."""
+    """Return the type with this oid, or None. Row types of system tables, and types over them, are not found."""
     if oid < ROW_OIDS.start:
         return _TYPES.get(oid)
     if oid < ENUM_OIDS.start:
@@ -163,7 +164,7 @@ def _composite_type(oid: int) -> SqlType:
 
 
 def is_row_type(oid: int) -> bool:
-    """Whether values are rows of a named type: a composite one, or that of a table."""
+    """Whether a type is a named row type: a composite type or a table's row type."""
     found = find_type(oid)
     return found is None or found.kind == "c"
 
@@ -183,7 +184,7 @@ def _range_type(oid: int) -> SqlType | None:
 
 
 def stored_type(name: str) -> SqlType | None:
-    """The type of users that stored text means by a name in pg_catalog: enum_, range_ or composite_, and its oid."""
+    """Resolve the stored name of a user-defined type: enum_, range_ or composite_, followed by its oid."""
     kind, _, digits = name.partition("_")
     if kind not in ("enum", "range", "composite") or not digits.isdecimal() or int(digits) < RECORD_OIDS.start:
         return None
@@ -192,7 +193,7 @@ def stored_type(name: str) -> SqlType | None:
 
 
 def type_by_oid(oid: int) -> SqlType:
-    """The type with this oid, a record for row types of tables; 42704 when there is none."""
+    """Return the type with this oid, or `record` for a table's row type. Raises: 42704 if there is none."""
     found = find_type(oid)
     if found is None:
         if oid >= FIRST_ROW_TYPE or oid in _FIXED_ROW_TYPES:
@@ -202,12 +203,12 @@ def type_by_oid(oid: int) -> SqlType:
 
 
 def type_named(name: str) -> SqlType | None:
-    """PostgreSQL's own type with this internal name (int4, not integer)."""
+    """Return the built-in type with this internal name (int4, not integer)."""
     return _NAMED.get(name)
 
 
 def extension_type(name: str) -> SqlType | None:
-    """The type of an extension with this name, whether or not it has been created."""
+    """Return the extension type with this name, whether or not the extension has been created."""
     return _OF_EXTENSIONS.get(name)
 
 
@@ -253,9 +254,9 @@ def supported(oid: int) -> bool:
 
 
 def input_function(oid: int, settings: TypeSettings, typmod: int = -1) -> Input:
-    """Text to value; the function raises 22P02, 22003, 22007 or 22008 in PostgreSQL's words.
+    """Return the text parser, which raises 22P02, 22003, 22007 or 22008 with PostgreSQL's messages.
 
-    `typmod` counts only where it changes what a text means: `3` is three years for `interval year`.
+    `typmod` matters only where it changes how a text is interpreted: `3` is three years for `interval year`.
     """
     found = codec(oid)
     if typmod >= 0 and found.modified_input is not None:
@@ -264,28 +265,28 @@ def input_function(oid: int, settings: TypeSettings, typmod: int = -1) -> Input:
 
 
 def output_function(oid: int, settings: TypeSettings) -> Output:
-    """Value to text."""
+    """Return the function that formats a value as text."""
     return codec(oid).output(settings)
 
 
 def receive_function(oid: int, settings: TypeSettings) -> Callable[[bytes], Any]:
-    """Binary form to value."""
+    """Return the function that decodes a value from its binary form."""
     return codec(oid).receive(settings)
 
 
 def send_function(oid: int, settings: TypeSettings) -> Callable[[Any], bytes]:
-    """Value to binary form."""
+    """Return the function that encodes a value in its binary form."""
     return codec(oid).send(settings)
 
 
 def sort_key(oid: int) -> Callable[[Any], Any] | None:
-    """Value to a hashable key in PostgreSQL's order; None when the value itself is one."""
+    """Return the function that maps a value to a hashable key in PostgreSQL's order, or None if none is needed."""
     return codec(oid).sort_key
 
 
 @lru_cache(maxsize=4096)
 def coercion(oid: int, typmod: int, explicit: bool) -> Coercion | None:
-    """The length coercion for a modifier, compiled; None when there is nothing to do."""
+    """Return the length coercion for a modifier, or None if no coercion is needed."""
     if typmod < 0:
         return None
     make = codec(oid).coercion
@@ -293,7 +294,7 @@ def coercion(oid: int, typmod: int, explicit: bool) -> Coercion | None:
 
 
 def apply_typmod(oid: int, typmod: int, value: Any, explicit: bool) -> Any:
-    """`value` under a modifier: an explicit cast truncates where an assignment fails."""
+    """Coerce `value` to a modifier. An explicit cast truncates where an assignment fails."""
     apply = coercion(oid, typmod, explicit)
     return value if apply is None or value is None else apply(value)
 

@@ -1,7 +1,7 @@
-"""Character types: text, varchar(n), char(n), name, "char", and what is kept as text (unknown, cstring ...).
+"""The character types text, varchar(n), char(n), name and "char", and others stored as text (cstring ...).
 
-All order by code point, which is UTF-8's byte order: the C collation. char(n) is kept padded and compared without
-its trailing blanks. Source: PostgreSQL 15, src/backend/utils/adt/{varchar,name,char}.c.
+All of them sort by code point, which equals UTF-8 byte order and the C collation. char(n) is stored padded, and is
+compared without its trailing blanks. Source: PostgreSQL 15, src/backend/utils/adt/{varchar,name,char}.c.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ LENGTH_MAX = 10_485_760
 
 
 def same(text: str) -> str:
-    """Text is its own text form."""
+    """The identity function, because text is its own text form."""
     return text
 
 
@@ -28,7 +28,7 @@ def same(text: str) -> str:
 
 
 def length_typmod_in(name: str, length_max: int, header: int = 0) -> Callable[[list[int]], int]:
-    """The function that reads the length of a type, as in `varchar(20)`. Its typmod is the length plus `header`."""
+    """Build the typmod parser for a length, as in `varchar(20)`. The typmod is the length plus `header`."""
 
     def typmod_in(numbers: list[int]) -> int:
         if len(numbers) != 1:
@@ -55,7 +55,7 @@ def _loses_more_than_blanks(value: str, length: int) -> bool:
 
 
 def varchar_coercion(typmod: int, explicit: bool) -> Coercion:
-    """Cut to n characters: silently when explicit or when only blanks are lost, else 22001."""
+    """Truncate to n characters. Raises 22001 unless the cast is explicit or only blanks are lost."""
     length = typmod - 4
 
     def coerce(value: str) -> str:
@@ -69,7 +69,7 @@ def varchar_coercion(typmod: int, explicit: bool) -> Coercion:
 
 
 def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
-    """Pad to n characters, or cut as varchar does."""
+    """Pad to n characters, or truncate as varchar does."""
     length = typmod - 4
 
     def coerce(value: str) -> str:
@@ -83,7 +83,7 @@ def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
 
 
 def bpchar_sort_key(value: str) -> str:
-    """Trailing blanks do not count."""
+    """A sort key that ignores trailing blanks."""
     return value.rstrip(" ") if len(value) <= sliced.SMALL else str(sliced.right_stripped(value, " "))
 
 
@@ -106,7 +106,7 @@ _OCTAL = re.compile(r"\\([0-3][0-7][0-7])")
 
 
 def parse_char(text: str) -> str:
-    """charin: the first byte; \\ooo names one by its octal number."""
+    """charin: returns the first byte, or the byte that an octal escape \\ooo denotes."""
     octal = _OCTAL.fullmatch(text)
     byte = int(octal[1], 8) if octal else next(iter(text[:1].encode()), 0)
     return chr(byte) if byte else ""
@@ -130,7 +130,7 @@ def _send_char(value: str) -> bytes:
 
 
 def _parse_aclitem(text: str) -> str:
-    """An item is kept as its text. Raises: 0A000 without a grantor, because no role's name is known here."""
+    """Validate an aclitem, which is stored as text. Raises: 0A000 without a grantor, as no role is known here."""
     if "=" not in text:
         raise invalid_input("aclitem", text)
     if "/" not in text:

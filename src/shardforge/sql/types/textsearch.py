@@ -1,7 +1,9 @@
-"""tsvector and tsquery.
+"""The text search types tsvector and tsquery.
 
-A tsvector is its lexemes in order, each with its places: four times the position, and the weight (3 for A to 0 for D).
-A tsquery is kept as PostgreSQL writes it, and taken apart when it is used.
+A tsvector is a sorted sequence of lexemes, each with its "places". A place is one occurrence of a lexeme, encoded as
+the integer `position << 2 | weight`, with weights from 3 for A to 0 for D. A tsquery is stored as its canonical
+PostgreSQL text, and is parsed when it is used.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector,tsvector_parser,tsquery,tsquery_op,tsquery_util}.c.
 """
 
@@ -27,15 +29,15 @@ from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 
 type TsVector = Sequence[tuple[str, tuple[int, ...]]]
-"""The lexemes are `frozen`, or a `LazyVector`."""
+"""A `frozen` sequence of (lexeme, occurrences) pairs, or a `LazyVector`."""
 
 WEIGHTS: Final = "DCBA"
 POSITION_MAX: Final = 16383
 PLACES_MAX: Final = 255
-"""The limit on the positions of one lexeme."""
+"""The maximum number of positions per lexeme."""
 LEXEME_BYTES_MAX: Final = 2046
 VECTOR_BYTES_MAX: Final = 1_048_575
-"""The limit on the bytes of lexemes and positions, as PostgreSQL stores them."""
+"""The maximum size of the lexemes and positions, as PostgreSQL stores them."""
 FEW: Final = VECTOR_BYTES_MAX // (LEXEME_BYTES_MAX + 2 * PLACES_MAX + 2)
 """The number of lexemes that always fit in a tsvector."""
 _WORD_AHEAD: Final = TokenPattern(with_wide_blanks(r"\s*+\S"))
@@ -47,7 +49,7 @@ _LEXEME: Final = TokenPattern(
 )
 _PLACES: Final = TokenPattern(with_wide_blanks(r":([\dABCDabcd*,]++)(?=\s|\Z)"))
 _PLACE: Final = re.compile(with_wide_blanks(r"\d{1,4000}+[Dd]{0,4000}+[ABCabc*]?"))
-"""Python reads no longer number."""
+"""One position with its weight. Python refuses to parse much longer numbers."""
 _ESCAPED: Final = TokenPattern(r"\\(.)|''", re.DOTALL)
 
 
@@ -56,12 +58,12 @@ def _plain(text: str) -> str:
 
 
 def quoted(lexeme: str) -> str:
-    """A lexeme as both types write it."""
+    """Quote a lexeme for the text form of either type."""
     return "'" + lexeme.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
-    """The vector of lexemes with their places; of a position with two weights, the higher one counts."""
+    """Build a vector from lexemes and their occurrences. If a position has two weights, the higher one wins."""
     found: MutableMapping[str, dict[int, int]] = {}
     for lexeme, given in places:
         yield_point()
@@ -76,7 +78,7 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
 
 
 def vector_of_positions(words: Iterable[tuple[str, int]]) -> TsVector:
-    """The vector of lexemes that come in the order of their positions, all with the weight D. `words` has to yield."""
+    """Build a vector from lexemes in position order, all with weight D. `words` must contain yield points."""
     found: MutableMapping[str, tuple[int, ...]] = {}
     for lexeme, position in words:
         place = min(position, POSITION_MAX) << 2
@@ -91,12 +93,12 @@ def vector_of_positions(words: Iterable[tuple[str, int]]) -> TsVector:
 
 
 def distinct_places(places: Iterable[int]) -> tuple[int, ...]:
-    """Some hundred places of one lexeme as a vector has them: in order, each position with its highest weight."""
+    """Sort and deduplicate a lexeme's occurrences (a few hundred at most), keeping each highest weight."""
     return _in_order({place >> 2: place & 3 for place in sorted(places)})
 
 
 def within_limit(vector: TsVector) -> TsVector:
-    """The vector itself. Raises: 54000 if it is too large."""
+    """Check a vector's size, and return the vector. Raises: 54000 if it is too large."""
     if len(vector) > FEW or max(map(len, map(itemgetter(0), vector)), default=0) > LEXEME_BYTES_MAX:
         _check_size(sum(_stored_size(lexeme, places) for lexeme, places in each(vector)))
     return vector
@@ -119,7 +121,7 @@ def _check_size(size: int) -> None:
 
 
 def parse_vector(text: str) -> TsVector:
-    """`'fat cat':1A,2 dog`. Raises: 42601."""
+    """Parse a tsvector such as `'fat cat':1A,2 dog`. Raises: 42601."""
     return vector_of(_entries(text))
 
 
@@ -171,7 +173,7 @@ def _place(part: str, text: str) -> int:
 
 
 def format_vector(value: TsVector) -> str:
-    """Lexemes in quotes, places behind them; D is not written."""
+    """Format a tsvector as quoted lexemes followed by their positions. The weight D is omitted."""
     return sliced.enclosed("", frozen(starmap(_entry_text, each(value))), " ", "")
 
 
@@ -181,7 +183,7 @@ def _entry_text(lexeme: str, places: tuple[int, ...]) -> str:
 
 
 def vector_sort_key(value: TsVector) -> bytes:
-    """Vectors sort by the size that PostgreSQL stores, and then entry by entry. More and later places come first."""
+    """Sort by PostgreSQL's stored size, then entry by entry. More positions and later positions sort first."""
     size, key = 0, bytearray()
     for lexeme, places in value:
         yield_point()
@@ -198,7 +200,10 @@ def vector_sort_key(value: TsVector) -> bytes:
 
 
 class Word(NamedTuple):
-    """A lexeme to find. `weights`: bit 3 for A to bit 0 for D, 0 for any; `prefix`: or one that begins so."""
+    """A lexeme to search for. `weights` has bit 3 for A to bit 0 for D, or is 0 for any weight.
+
+    If `prefix` is set, it matches any lexeme that starts with this one.
+    """
 
     lexeme: str
     weights: int = 0
@@ -232,22 +237,25 @@ _TOKEN: Final = TokenPattern(
 _PRIORITY: Final = {"|": 1, "&": 2, "<>": 3}
 
 type Operand = Callable[[str, int, bool], Query]
-"""(word, weights, prefix) -> what stands for it."""
+"""Builds the query node for an operand from (word, weights, prefix)."""
 
 
 _END: Final = (None,) * 5
 TOKENS_MAX: Final = 100_000
-"""The limit on a query's tokens, as its tree is freed without yielding. A chain of a tenth of them is too deep."""
+"""The maximum number of tokens in a query, because its tree is freed without yielding.
+
+A chain of a tenth as many is already too deep to process.
+"""
 
 
 def check_query_size(count: int) -> None:
-    """Raises: 54000 for too many words and operators."""
+    """Check the number of words and operators in a query. Raises: 54000."""
     if count > TOKENS_MAX:
         raise QueryError("tsquery is too large", "54000")
 
 
 def _query_tokens(text: str) -> list[tuple[str | None, ...]]:
-    """The groups of `_TOKEN`, the last token first. Raises: 42601, 54000."""
+    """Tokenize a query, and return the groups of `_TOKEN` in reverse order. Raises: 42601, 54000."""
     tokens: list[tuple[str | None, ...]] = []
     at = size = 0
     while _WORD_AHEAD.match(text, at):
@@ -265,7 +273,7 @@ def _query_tokens(text: str) -> list[tuple[str | None, ...]]:
 
 
 def read_query(text: str, operand: Operand) -> Query | None:
-    """A query, its words put through `operand`. Raises: 42601."""
+    """Parse a query, passing each word through `operand`. Raises: 42601."""
     tokens = _query_tokens(text)
     if tokens[-1] is _END:
         return None
@@ -311,7 +319,7 @@ def read_query(text: str, operand: Operand) -> Query | None:
 
 
 def format_query(tree: Query | None, outer: int = 0, *, right_of_phrase: bool = False) -> str:
-    """The query as PostgreSQL writes it."""
+    """Format a query as PostgreSQL does."""
     if tree is None:
         return ""
     yield_point()
@@ -331,12 +339,12 @@ def format_query(tree: Query | None, outer: int = 0, *, right_of_phrase: bool = 
 
 @lru_cache(maxsize=1024)
 def parse_query(text: str) -> Query | None:
-    """A tsquery's text as a tree; None for the empty one."""
+    """Parse a tsquery's text into a tree. Returns None for the empty query."""
     return read_query(text, Word)
 
 
 def _normal_query(text: str) -> str:
-    """tsquery_in. A long text is not remembered: it may be all blanks."""
+    """tsquery_in. A long text is not cached, because it may consist mostly of blanks."""
     return format_query(parse_query(text) if len(text) <= sliced.SMALL else read_query(text, Word))
 
 
@@ -356,7 +364,7 @@ def _checksums() -> tuple[int, ...]:
 
 
 def _checksum(data: bytes) -> int:
-    """The signed number that PostgreSQL sorts words by first: not quite the CRC-32 of others."""
+    """The signed checksum that is PostgreSQL's primary sort key for words. It is not the standard CRC-32."""
     table, found = _checksums(), 0xFFFFFFFF
     for byte in data:
         found = table[found >> 24 ^ byte] ^ found << 8 & 0xFFFFFFFF
@@ -364,18 +372,18 @@ def _checksum(data: bytes) -> int:
 
 
 def word_key(word: Word) -> tuple[Any, ...]:
-    """The key by which a word of a query sorts. Its weights and its star do not count."""
+    """The sort key of a query word. Its weights and prefix flag are ignored."""
     data = word.lexeme.encode()
     return 1, -_checksum(data), data
 
 
 def operator_key(op: str, operands: Sequence[tuple[Any, ...]], distance: int = 0) -> tuple[Any, ...]:
-    """The key by which an operator sorts, given the keys of its operands, the last of the text first."""
+    """The sort key of an operator, given its operands' keys in reverse textual order."""
     return 0, _ORDER[op], -len(operands), tuple(operands), -distance
 
 
 def _measured(tree: Query) -> tuple[int, int, tuple[Any, ...]]:
-    """The number of a query's words and operators, the bytes that PostgreSQL keeps of the words, and its key."""
+    """Return a query's node count, the size of its words as PostgreSQL stores them, and its sort key."""
     yield_point()
     if isinstance(tree, Word):
         return 1, len(tree.lexeme.encode()) + 1, word_key(tree)
@@ -387,7 +395,7 @@ def _measured(tree: Query) -> tuple[int, int, tuple[Any, ...]]:
 
 
 def query_sort_key(text: str) -> tuple[Any, ...]:
-    """Queries sort by their size first. The text at the end keeps apart those that differ only in weights."""
+    """Sort queries by size first. The trailing text distinguishes queries that differ only in weights."""
     tree = parse_query(text)
     return (0,) if tree is None else (*_measured(tree), text)
 

@@ -1,4 +1,4 @@
-"""The text search configurations and dictionaries that there are, with PostgreSQL 15's oids."""
+"""The built-in text search configurations and dictionaries, with PostgreSQL 15's oids."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ TOKENS: Final = (
     (22, "uint", "Unsigned integer"),
     (23, "entity", "XML entity"),
 )
-"""The parser's kinds of tokens: number, alias, description."""
+"""The parser's token kinds: ID, alias and description."""
 PARSER: Final = 3722
 TEMPLATES: Final = {"simple": 3727, "synonym": 3730, "ispell": 3733, "snowball": 13150, "unaccent": 15448}
-"""pg_ts_template: name -> oid. The last one is of the extension of that name."""
+"""pg_ts_template: name -> oid. The last one belongs to the extension of the same name."""
 UNACCENT: Final = 15449
 """The dictionary of extension unaccent."""
 
@@ -52,12 +52,12 @@ _OF_ASCII: Final = (1, 11, 16)
 _OF_LETTERS: Final = (*_OF_ASCII, 2, 10, 17)
 _OTHERS: Final = (3, 4, 5, 6, 7, 8, 9, 15, 18, 19, 20, 21, 22)
 _ASCII_IS_ENGLISH: Final = frozenset(("russian", "hindi"))
-"""Languages in whose texts a word of ASCII letters is English."""
+"""Languages whose configurations treat words of ASCII letters as English."""
 _NAMES: Final = {oid: name for names in (CONFIGURATIONS, DICTIONARIES) for name, oid in names.items()}
 
 
 def mappings_of(configuration: str) -> tuple[tuple[int, int], ...]:
-    """(kind of tokens, oid of its dictionary) of one of PostgreSQL's own configurations."""
+    """Return (token kind, dictionary oid) pairs for a built-in configuration."""
     own = DICTIONARIES["simple" if configuration == "simple" else f"{configuration}_stem"]
     found = dict.fromkeys(_OF_LETTERS, own) | dict.fromkeys(_OTHERS, DICTIONARIES["simple"])
     if configuration in _ASCII_IS_ENGLISH:
@@ -66,7 +66,7 @@ def mappings_of(configuration: str) -> tuple[tuple[int, int], ...]:
 
 
 def definition_of(dictionary: str) -> tuple[str, tuple[tuple[str, str], ...], tuple[()]]:
-    """(template, options, no files) of one of PostgreSQL's own dictionaries."""
+    """Return (template, options, no files) for a built-in dictionary."""
     if dictionary == "simple":
         return "simple", (), ()
     language = dictionary.removesuffix("_stem")
@@ -75,7 +75,7 @@ def definition_of(dictionary: str) -> tuple[str, tuple[tuple[str, str], ...], tu
 
 
 def name_of(oid: int) -> str:
-    """The name of a configuration or dictionary; the number for neither."""
+    """Return the name of a built-in configuration or dictionary, or else the oid as text."""
     return _NAMES.get(oid) or (str(oid) if oid else "-")
 
 
@@ -87,10 +87,10 @@ def _named(known: dict[str, int], name: str, what: str) -> int:
 
 
 def configuration_named(name: str) -> int:
-    """The oid of one of PostgreSQL's own configurations. Raises: 42704."""
+    """Return the oid of a built-in configuration. Raises: 42704."""
     return _named(CONFIGURATIONS, name, "configuration")
 
 
 def dictionary_named(name: str) -> int:
-    """The oid of one of PostgreSQL's own dictionaries. Raises: 42704."""
+    """Return the oid of a built-in dictionary. Raises: 42704."""
     return _named(DICTIONARIES, name, "dictionary")

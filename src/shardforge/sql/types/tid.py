@@ -1,8 +1,8 @@
-"""tid: where a row is, as `ctid` says it.
+"""tid, the type of the system column `ctid`, which identifies a row.
 
-A row has no place here that PostgreSQL's numbers could name. Its row number or integer key is the number where it has
-one. Otherwise the number is a digest of the row's key, and the key itself is kept beside it, so that two rows are never
-taken for one. What a client sends back has only the number.
+Rows have no physical block and offset here, so a tid is a synthetic 48-bit number. It is the row number or the integer
+key if the row has one. Otherwise it is a digest of the row's key, and the tid also carries the key itself, so that two
+rows are never confused. A tid that a client sends back has only the number.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\
 
 @total_ordering
 class Tid:
-    """A row's place. `key` is empty where the number says it all, and None in a value that was not read from a row."""
+    """A row identifier. `key` is empty if the number is unique, and None if the value was not read from a row."""
 
     __slots__ = ("key", "number")
 
@@ -64,7 +64,7 @@ class DatedTid(Tid):
 
 
 def _is_older(one: Tid, other: Tid) -> bool:
-    """Raises: 0A000 if it is not known which of two rows was written first."""
+    """Whether `one` was written before `other`. Raises: 0A000 if that is unknown."""
     hint = "Order the rows by a column, such as the primary key or a timestamp."
     if not (isinstance(one, DatedTid) and isinstance(other, DatedTid)):
         raise unsupported("ordering a row's ctid against a saved one in a statement that writes", hint=hint)
@@ -76,15 +76,15 @@ def _is_older(one: Tid, other: Tid) -> bool:
 
 
 def tid_of(key: bytes, number: int | None) -> Tid:
-    """The place of a row with this key, and with this row number or integer key, if it has one."""
+    """Build the tid of a row from its key and, if it has one, its row number or integer key."""
     if number is not None and 0 <= number <= NUMBER_MAX:
         return Tid(number, b"")
     return Tid(int.from_bytes(blake2b(key, digest_size=6).digest(), "big"), key)
 
 
 def parse_tid(text: str) -> Tid:
-    """`(block,offset)`. Raises: 22P02."""
-    # A valid text has five words at most, so a sixth is enough to refuse it.
+    """Parse `(block,offset)`. Raises: 22P02."""
+    # A valid text has at most five words, so a sixth is enough to reject it.
     found = _TEXT.fullmatch(text if len(text) <= SMALL else " ".join(map(abridged, islice(words(text), 6))))
     if found is None or int(found[1]) >> 32 or int(found[2]) >> 16:
         raise invalid_input("tid", text)
@@ -92,7 +92,7 @@ def parse_tid(text: str) -> Tid:
 
 
 def format_tid(value: Tid) -> str:
-    """`(block,offset)`."""
+    """Format as `(block,offset)`."""
     return f"({value.number >> 16},{value.number & 0xFFFF})"
 
 

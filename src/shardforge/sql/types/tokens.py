@@ -1,7 +1,7 @@
-"""Regular expressions that read the tokens of a value's text, however long a token is.
+"""Regular expressions that tokenize a value's text without blocking the event loop, even on huge tokens.
 
-Python's `re` keeps the interpreter until it has an answer. So in a long text `regex` looks, and goes on on a thread
-when a token takes it more than a moment.
+Python's `re` holds the GIL until a match finishes. Long texts are therefore matched with the `regex` library, and a
+match that takes longer than `MOMENT_SECONDS` is retried on a thread.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ _WORDS: Final = re.compile(r"\S++", re.ASCII)
 
 
 def check_short(text: str, what: str) -> None:
-    """Refuse a long text where only short ones make sense and no pattern reads in pieces. Raises: 54000."""
+    """Reject a long text where only short input is plausible and parsing is not incremental. Raises: 54000."""
     if len(text) > sliced.SMALL:
-        raise QueryError(f"{what} is too long: it may have {sliced.SMALL} characters", "54000")
+        raise QueryError(f"{what} is too long: the maximum is {sliced.SMALL} characters", "54000")
 
 
 def behind_blanks(text: str, at: int) -> int:
-    """The first place from `at` on that holds no white space, or the end."""
+    """Return the first position at or after `at` that is not white space, or the end of the text."""
     return sliced.run_end(_BLANKS, text, at) if text[at : at + 1] in BLANKS else at
 
 
 def words(text: str) -> Iterable[str]:
-    """The pieces between white space."""
+    """Split a text at white space."""
     return _WORDS.findall(text) if len(text) <= sliced.STRETCH else _words(text)
 
 
@@ -49,7 +49,7 @@ def _words(text: str) -> Iterator[str]:
 
 
 def quoted_name(text: str, at: int) -> tuple[str | None, int]:
-    """The name whose opening double quote is at a place, and the place behind it; None if it is not closed."""
+    """Parse the double-quoted name at `at`. Returns it (None if unterminated) and the position after it."""
     end = text.find('"', at + 1)
     while end >= 0 and text.startswith('"', end + 1):
         yield_point()
@@ -58,7 +58,10 @@ def quoted_name(text: str, at: int) -> tuple[str | None, int]:
 
 
 def with_wide_blanks(source: str) -> str:
-    r"""A pattern whose `\s` and `\S` mean the class `space`, and whose `\d` is ASCII's. No set may have `\S` or `]`."""
+    r"""Rewrite a pattern so that `\s` and `\S` use the class `space`, and `\d` matches only ASCII digits.
+
+    A bracket expression in the pattern must not contain `\S` or `]`.
+    """
 
     def replaced(part: re.Match[str]) -> str:
         if part[0][0] == "[":
@@ -69,7 +72,7 @@ def with_wide_blanks(source: str) -> str:
 
 
 class TokenPattern:
-    """The methods of a compiled pattern."""
+    """A compiled pattern that does not block the event loop on long texts."""
 
     def __init__(self, source: str, flags: int = 0) -> None:
         self._pattern = re.compile(source, flags)
@@ -84,14 +87,14 @@ class TokenPattern:
         )
 
     def match(self, text: str, at: int = 0) -> re.Match[str] | None:
-        """The token that begins at a place."""
+        """Match the token that starts at position `at`."""
         if len(text) <= sliced.SMALL:
             return self._pattern.match(text, at)
         found: re.Match[str] | None = _token(self._patient.match, text, at)
         return found
 
     def sub(self, replacement: Callable[[re.Match[str]], str], text: str) -> str:
-        """The text with each token replaced. No token is empty."""
+        """Replace each token in the text. The pattern must not match the empty string."""
         if len(text) <= sliced.SMALL:
             return self._pattern.sub(replacement, text)
         made, at = "", 0
@@ -104,12 +107,15 @@ class TokenPattern:
 
 
 def group_of(found: re.Match[str], number: int) -> str:
-    """The text of a group; empty if it took no part in the match."""
+    """Return the text of a group, or "" if it did not participate in the match."""
     return found[number] or ""
 
 
 def _token(method: Callable[..., Any], text: str, at: int) -> Any:
-    """`regex` does not look at the clock while it repeats one character. So a window tells whether a token is long."""
+    """Match a token, on a thread if a trial match in a bounded window shows that it is long.
+
+    The window is needed because `regex` does not check its timeout while it repeats a single character.
+    """
     end = at + sliced.SMALL
     near = None if end >= len(text) else method(text, at, end, partial=True)
     if near is not None and near.end() == end:
@@ -118,7 +124,7 @@ def _token(method: Callable[..., Any], text: str, at: int) -> Any:
 
 
 def patiently(method: Callable[..., Any], *args: Any, seconds_max: float | None = None) -> Any:
-    """A method of a pattern of `regex`, on a thread if it takes more than a moment. Raises: TimeoutError."""
+    """Call a method of a `regex` pattern, retrying on a thread if it is slow. Raises: TimeoutError."""
     yield_point()
     try:
         return method(*args, timeout=MOMENT_SECONDS)

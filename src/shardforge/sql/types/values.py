@@ -1,7 +1,8 @@
-"""The Python values of SQL types that Python has no fitting type for: intervals, timetz, arrays, ranges, jsonb.
+"""Python classes for SQL values that have no built-in equivalent: intervals, timetz, arrays, ranges, jsonb.
 
-All are immutable and hashable, and compare as PostgreSQL does (interval only by its sort key: two unequal
-intervals can be equal in SQL). They know nothing of text or binary formats.
+All are immutable and hashable, and compare as in PostgreSQL. The exception is interval, which must be compared by its
+sort key, because two unequal tuples can be equal in SQL. The classes are independent of text and binary formats.
+
 Source: PostgreSQL 15, src/include/datatype/timestamp.h.
 """
 
@@ -23,7 +24,7 @@ from shardforge.storage.rows import valuecodec
 
 
 class Interval(NamedTuple):
-    """Months, days and microseconds, kept apart. Its order in SQL is `sort_key`'s, not the tuple's."""
+    """An interval as separate months, days and microseconds. SQL orders it by `sort_key`, not as a tuple."""
 
     months: int
     days: int
@@ -37,30 +38,30 @@ class Interval(NamedTuple):
 
 INTERVAL_INFINITY: Final = Interval(2**31 - 1, 2**31 - 1, 2**63 - 1)
 INTERVAL_MINUS_INFINITY: Final = Interval(-(2**31), -(2**31), -(2**63))
-"""The infinities are the extremes of all fields, as in PostgreSQL. So keys, rows and comparisons need no other form."""
+"""As in PostgreSQL, infinities have every field at its extreme, so keys, rows and comparisons need no special case."""
 INFINITE_MONTHS: Final = frozenset({INTERVAL_INFINITY.months, INTERVAL_MINUS_INFINITY.months})
-"""Arithmetic that runs for each row tests the months first, which spares it the call of `Interval.infinity`."""
+"""Per-row arithmetic tests the months against this set first, to avoid calling `Interval.infinity`."""
 
 
 class TimeTz(NamedTuple):
-    """A time of day with its zone in seconds WEST of UTC. Its order in SQL is `sort_key`'s."""
+    """A time of day with its zone in seconds WEST of UTC. SQL orders it by `sort_key`."""
 
     micros: int
     zone: int
 
 
 class Record(tuple[Any, ...]):
-    """A row value that knows its fields' types and names, as a record needs to be written out or compared.
+    """A row value that carries its field types and names, which are needed to format or compare a record.
 
-    It is a tuple in every other respect; ROW(...) and whole-row references make it.
+    It is otherwise an ordinary tuple. ROW(...) and whole-row references create it.
     """
 
     types: tuple[int, ...]
     names: tuple[str, ...]
     collations: tuple[str, ...] = ()
-    """The collation of each field, for a `record` variable that holds the row; none if all have their type's."""
+    """Each field's collation, for a `record` variable that holds the row. Empty if all use their type's default."""
     columns: Sequence[Any] = ()
-    """For such a variable too: the columns of a query or a row type, which have the modifiers and the domains."""
+    """For such a variable, the columns of the source query or row type, which provide modifiers and domains."""
 
     def __new__(cls, values: Iterable[Any], types: tuple[int, ...], names: tuple[str, ...] = ()) -> Record:
         """A row of `values`; fields without names are called f1, f2, ..."""
@@ -88,12 +89,12 @@ class Record(tuple[Any, ...]):
 
 
 def keys_of(values: Iterable[Any], key: Callable[[Any], Any] | None) -> Collection[Any]:
-    """Values as a set in which those are equal that are equal in SQL."""
+    """Build a set of values in which equality is SQL equality."""
     return key_set(values if key is None else (None if value is None else key(value) for value in values))
 
 
 class Array:
-    """An SQL array: elements row-major, one length and one lower bound per dimension (none when empty)."""
+    """An SQL array: elements in row-major order, with a length and lower bound per dimension (none if empty)."""
 
     __slots__ = ("_members", "dims", "elements", "lower")
 
@@ -111,7 +112,7 @@ class Array:
         self._members: tuple[Callable[[Any], Any] | None, Collection[Any]] | None = None
 
     def members(self, key: Callable[[Any], Any] | None) -> Collection[Any]:
-        """The elements by the `sort_key` of their type, None for NULL. They are kept."""
+        """Return the set of the elements' sort keys, with None for NULL. The result is cached."""
         known = self._members
         if known is None or known[0] is not key:
             known = self._members = key, keys_of(self.elements, key)
@@ -142,7 +143,7 @@ class Array:
 
 
 class Range(NamedTuple):
-    """A range. `flags` are those of PostgreSQL's binary form (`types.ranges`); a bound that is not there is None."""
+    """A range. `flags` are those of PostgreSQL's binary form (`types.ranges`), and a missing bound is None."""
 
     flags: int
     lower: Any
@@ -150,7 +151,7 @@ class Range(NamedTuple):
 
 
 type Multirange = Sequence[Range]
-"""Ranges in order, none of which is empty or touches the next; `frozen`."""
+"""A `frozen` sequence of sorted, non-empty ranges that neither overlap nor are adjacent."""
 
 
 _STORED_JSON = JSONDecoder(object_pairs_hook=object_of, parse_float=Decimal, parse_int=Decimal, strict=False)
@@ -162,7 +163,7 @@ def _read_path(text: str) -> Any:
     return parse_path(text)
 
 
-# Storage decodes rows but must not import upwards; here it learns what to make.
+# The storage layer decodes rows but must not import this layer, so register the value classes with it.
 valuecodec.use_classes(
     interval=Interval,
     timetz=TimeTz,

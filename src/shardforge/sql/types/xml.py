@@ -1,4 +1,7 @@
-"""xml: text that is well-formed. Source: PostgreSQL 15, src/backend/utils/adt/xml.c."""
+"""The xml type, stored as text that is checked to be well-formed.
+
+Source: PostgreSQL 15, src/backend/utils/adt/xml.c.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +21,18 @@ _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']", re.ASCII
 _VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']", re.ASCII)
 _SPACE: Final = re.compile(r"\s*+", re.ASCII)
 _ODD: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
-"""Matches characters that cannot stand in an XML name, or that look as if they had been escaped."""
+"""Matches characters that are invalid in an XML name, or that would look like an escape."""
 _ESCAPED: Final = re.compile(r"_x([0-9A-F]{4,6})_")
 _PIECE: Final = 1 << 17
 """Expat reads this many characters in a few milliseconds."""
 _TOKEN_BYTES_MAX: Final = 10_000_000
-"""The size limit of a tag or comment, as in libxml2. Expat rereads an unfinished one with each piece."""
+"""The maximum size of a tag or comment, as in libxml2. Expat rescans an unfinished one with each chunk."""
 _KEPT_MAX: Final = 100_000
-"""Different names, and elements in one another: expat moves and frees its tables of them in one call."""
+"""The limit on distinct names and on nesting depth. Expat resizes and frees their tables without yielding."""
 
 
 def xml_name(identifier: str, *, column: bool) -> str:
-    """An identifier as a name in XML; that of a column also without colons and `xml` at its beginning."""
+    """Escape an identifier as an XML name. For a column, also escape colons and a leading `xml`."""
     name = _ODD.sub(lambda found: f"_x{ord(found[0]):04X}_", identifier)
     if column:
         name = name.replace(":", "_x003A_")
@@ -39,7 +42,7 @@ def xml_name(identifier: str, *, column: bool) -> str:
 
 
 def sql_name(name: str) -> str:
-    """The identifier that a name in XML was made of."""
+    """Convert an escaped XML name back to an SQL identifier."""
     return _ESCAPED.sub(lambda found: chr(int(found[1], 16)), name)
 
 
@@ -52,7 +55,7 @@ def declaration_end(text: str, start: int = 0) -> int:
 
 
 def _has_doctype(text: str, at: int) -> bool:
-    """Whether a DOCTYPE comes next, perhaps behind comments and processing instructions."""
+    """Whether a DOCTYPE comes next, possibly after comments and processing instructions."""
     while text.startswith(("<!--", "<?"), at := sliced.run_end(_SPACE, text, at)):
         closing = "?>" if text.startswith("<?", at) else "-->"
         end = text.find(closing, at + 2)
@@ -81,7 +84,7 @@ def problem_of(text: str, *, document: bool) -> str:
 
 
 def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
-    """The limit that a long text exceeds; "" for none. Raises: ExpatError."""
+    """Parse a long text in chunks. Returns a message if it exceeds a limit, or else "". Raises: ExpatError."""
     depth = deepest = given = 0
 
     def opened(_name: str, _attributes: object) -> None:
@@ -101,19 +104,19 @@ def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
         if given - parser.CurrentByteIndex > _TOKEN_BYTES_MAX:
             return "a tag or comment is too long"
         if max(deepest, len(parser.intern)) > _KEPT_MAX:
-            return "too many different names, or elements in one another"
+            return "too many distinct names, or elements nested too deeply"
         yield_point()
     return ""
 
 
 def option_of(settings: TypeSettings, name: str) -> str:
-    """The session's `xmloption` or `xmlbinary`; "" where there is no session, which means the default."""
+    """Return the session's `xmloption` or `xmlbinary`, or "" (the default) if there is no session."""
     session: Any = settings
     return session.get(name) if hasattr(session, "get") else ""
 
 
 def parse_xml(text: str, *, document: bool = False) -> str:
-    """xml_in. The declaration goes, unless it has another version or says `standalone`. Raises: 2200M, 2200N."""
+    """xml_in. Drops the declaration unless it has a non-default version or `standalone`. Raises: 2200M, 2200N."""
     problem = problem_of(text, document=document)
     if problem:
         kind, state = ("document", "2200M") if document else ("content", "2200N")
@@ -125,14 +128,14 @@ def parse_xml(text: str, *, document: bool = False) -> str:
 
 
 def declared(text: str) -> tuple[str, str]:
-    """The version and `standalone` of a text's declaration; "" for what it does not say."""
+    """Return the version and `standalone` of a text's declaration, with "" for any that is absent."""
     end = declaration_end(text)
     version, alone = _VERSION.search(text, 0, end), _STANDALONE.search(text, 0, end)
     return version[1] if version else "", alone[1] if alone else ""
 
 
 def declaration(version: str, alone: str) -> str:
-    """The declaration that says these; none where they are the defaults."""
+    """Build an XML declaration, or return "" if both properties have their defaults."""
     if version in ("", "1.0") and not alone:
         return ""
     return f'<?xml version="{version or "1.0"}"' + (f' standalone="{alone}"?>' if alone else "?>")

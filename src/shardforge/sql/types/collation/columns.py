@@ -1,4 +1,4 @@
-"""The keys of a whole Arrow column of texts, as `orders.text_key` makes them one by one. PURE."""
+"""Computes the sort keys of a whole Arrow text column, with the same results as `orders.text_key`. PURE."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.collation.weights import COUNTS, LEAST, OVERLOOKING, SEPARATOR, WEIGHTS, weights
 
-# Arrow takes longer to convert a value of Python than to compute with a thousand of its own.
+# Convert constants once: Arrow takes longer to convert one Python value than to process a thousand of its own.
 _COUNTS: Final = pa.array(COUNTS)
 _LENGTH_LIMIT, _FALSE = pa.scalar(len(COUNTS), pa.int32()), pa.scalar(False)
 _SEPARATOR, _NOTHING = pa.scalar(SEPARATOR), pa.scalar(b"")
@@ -36,7 +36,7 @@ def _one_by_one(texts: pa.Array, order: str) -> pa.Array:
 
 
 def _of_ascii(texts: pa.Array) -> pa.Array:
-    """Each level is one translation of the bytes of all texts."""
+    """Compute the keys of ASCII texts. Each level is a single translation of the bytes of all texts."""
     table, (_, ends, held) = weights(), texts.buffers()
     offsets = np.frombuffer(ends, np.int32, len(texts) + 1, 4 * texts.offset)
     data, offsets = held[offsets[0] : offsets[-1]].to_pybytes(), offsets - offsets[0]
@@ -57,7 +57,7 @@ def _of_ascii(texts: pa.Array) -> pa.Array:
 
 
 def _overlooked(kinds: Any, offsets: Any) -> Any:
-    """How many accents of each text do not count."""
+    """Count, for each text, the accent weights that are ignored (see `OVERLOOKING`)."""
     found = [
         (kinds[:-2] == first) & (kinds[1:-1] == second) & (kinds[2:] == third) for first, second, third in OVERLOOKING
     ]

@@ -1,7 +1,7 @@
-"""Sort keys and cases by the library ICU.
+"""Sort keys and case mapping using the ICU library.
 
-There may be several libraries: that of the pinned wheel, and those of the system, with which older indexes were made.
-All are called through their C interface, so the same code serves them. Each is loaded when it is first needed.
+Several ICU libraries may be present: the one in the pinned wheel, and system libraries with which older indexes were
+built. All are called through their C interface, so the same code handles them. Each is loaded on first use.
 """
 
 from __future__ import annotations
@@ -23,36 +23,36 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread
 
 PINNED_VERSION: Final = "77.1"
-"""The ICU in the wheel that pyproject.toml pins. Stored keys depend on it: see docs/internals/collations.md."""
+"""The ICU version in the wheel that pyproject.toml pins. Stored keys depend on it: see docs/internals/collations.md."""
 _SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range(90, 49, -1)} | {
     "/usr/lib/libicucore.dylib": ""
 }
-"""Each with the suffix of its functions' names."""
+"""Maps each candidate system library to the suffix of its function names."""
 _ROOM_PER_UNIT: Final = 4
-"""Bytes of a key for each unit of UTF-16, which suffices for most texts."""
+"""The key bytes to allocate per UTF-16 code unit, which is enough for most texts."""
 _GROWTH_MAX: Final = 3
-"""Another case has at most this many times the units."""
+"""Case conversion increases the number of code units by at most this factor."""
 
 
 class Library(NamedTuple):
-    """A loaded ICU, and the suffix of its functions' names."""
+    """A loaded ICU library, and the suffix of its function names."""
 
     loaded: ctypes.CDLL
     suffix: str
 
     def function(self, name: str) -> Any:
-        """One of its functions."""
+        """Look up a function of the library."""
         return getattr(self.loaded, name + self.suffix)
 
 
 @cache
 def pinned() -> Library | None:
-    """The library that is installed with this release; None on a platform without it."""
+    """Return the library that is installed with this release, or None on a platform without it."""
     try:
         module = import_module("icu._icu_")
     except ImportError:  # the platform has no wheel
         return None
-    if module.ICU_VERSION != PINNED_VERSION:  # another build of that module, which uses the system's library
+    if module.ICU_VERSION != PINNED_VERSION:  # a different build of that module, which uses the system's library
         return None
     return Library(ctypes.CDLL(module.__file__), f"_{PINNED_VERSION.split('.')[0]}")
 
@@ -62,22 +62,22 @@ def _of_system(file: str) -> Library | None:
     try:
         library = Library(ctypes.CDLL(file), _SYSTEM_FILES[file])
         library.function("ucol_open")
-    except OSError, AttributeError:  # it is not installed, or was built with other names for its functions
+    except OSError, AttributeError:  # not installed, or built with different function names
         return None
     return library
 
 
 def libraries() -> Iterator[Library]:
-    """The libraries that this node has: the pinned one, and then the system's from the newest to the oldest."""
+    """Yield the libraries available on this node: the pinned one, then the system's from newest to oldest."""
     return filter(None, chain([pinned()], map(_of_system, _SYSTEM_FILES)))
 
 
 def preferred() -> Library:
-    """The library of queries and of new keys. Raises: 0A000."""
+    """Return the library that is used for queries and for new keys. Raises: 0A000."""
     for library in libraries():
         return library
     raise QueryError(
-        "this collation takes the library ICU, which this system does not have",
+        "this collation requires the ICU library, which is not installed on this system",
         "0A000",
         hint='Install it (Debian: libicu72), or sort by COLLATE "C".',
     )
@@ -95,7 +95,7 @@ def _collator(library: Library, locale: str) -> ctypes.c_void_p:
 
 
 def rules_version(library: Library, locale: str) -> str:
-    """The version of the rules of a language, as PostgreSQL writes it. Raises: 22023."""
+    """Return the version of a locale's collation rules, in PostgreSQL's format. Raises: 22023."""
     found = (ctypes.c_uint8 * 4)()
     library.function("ucol_getVersion")(_collator(library, locale), found)
     numbers = list(found)
@@ -105,7 +105,7 @@ def rules_version(library: Library, locale: str) -> str:
 
 
 def has_rules(library: Library, locale: str, version: str) -> bool:
-    """Whether a library knows a language, and its rules have this version."""
+    """Whether a library supports a locale with collation rules of this version."""
     try:
         return rules_version(library, locale) == version
     except QueryError:
@@ -113,9 +113,10 @@ def has_rules(library: Library, locale: str, version: str) -> bool:
 
 
 def _sample() -> bytes:
-    """A text in UTF-16 whose key shows a library's weights. It must never change, because its digests are stored.
+    """Return a UTF-16 text whose sort key exposes a library's weights.
 
-    It has all characters of the first two planes, and the pairs that languages most often join to one letter.
+    It must never change, because digests of its keys are stored. It contains all characters of the first two planes,
+    and the pairs that languages most often treat as a single letter.
     """
     points = [*range(1, 0xD800), *range(0xE000, 0x20000)]
     characters = struct.pack(f"<{len(points)}I", *points).decode("utf-32-le")
@@ -131,7 +132,7 @@ def _key_of(library: Library) -> Any:
 
 @cache
 def digest(library: Library, locale: str) -> str:
-    """A decimal number that tells libraries apart whose keys for a language differ. Raises: 22023."""
+    """Return a decimal fingerprint that differs if two libraries' keys for a locale differ. Raises: 22023."""
     collator, key_of, units = _collator(library, locale), _key_of(library), _sample()
     key = ctypes.create_string_buffer(key_of(collator, units, len(units) // 2, None, 0))
     key_of(collator, units, len(units) // 2, key, len(key))
@@ -143,14 +144,14 @@ def _units(text: str) -> bytes:
 
 
 def _room(size: int) -> Any:
-    """Memory for a long result. Fresh pages of a map cost nothing until the library writes."""
+    """Allocate a buffer for a long result. Fresh mmap pages cost nothing until the library writes to them."""
     return (ctypes.c_char * size).from_buffer(mmap.mmap(-1, size))
 
 
 def key_function(library: Library, locale: str, *, deterministic: bool) -> Callable[[str], bytes]:
-    """A function from texts to the library's keys, which end with their only zero byte. Raises: 22023.
+    """Return a function from texts to the library's sort keys. Raises: 22023.
 
-    `deterministic`: the text's bytes follow.
+    A library key ends with its only zero byte. If `deterministic` is set, the text's bytes are appended to it.
     """
     collator, key_of = _collator(library, locale), _key_of(library)
 
@@ -179,12 +180,12 @@ def key_function(library: Library, locale: str, *, deterministic: bool) -> Calla
 
 
 def has_dotless_i(locale: str) -> bool:
-    """Whether a language is Turkish or Azeri. Only these have cases of their own for letters of ASCII."""
+    """Whether a locale is Turkish or Azeri, the only ones with special case rules for ASCII letters."""
     return locale[:2].lower() in ("tr", "az") and not locale[2:3].isalpha()
 
 
 def case_function(name: str, locale: str) -> Callable[[str], str]:
-    """SQL's `lower`, `upper`, `initcap` or `casefold` by the rules of a language. Raises: 0A000."""
+    """Return SQL's `lower`, `upper`, `initcap` or `casefold` for a locale. Raises: 0A000."""
     forms: dict[str, tuple[str, tuple[Any, ...], Callable[[str], str] | None]] = {
         "lower": ("u_strToLower", (locale.encode(),), str.lower),
         "upper": ("u_strToUpper", (locale.encode(),), str.upper),
@@ -203,7 +204,7 @@ def case_function(name: str, locale: str) -> Callable[[str], str]:
         arguments = room, size // 2, units, len(units) // 2, *options, ctypes.byref(status)
         count = on_thread(function, *arguments) if is_long else function(*arguments)
         if status.value > 0:
-            raise QueryError(f"case conversion failed with error {status.value} of ICU", "22023")
+            raise QueryError(f"case conversion failed with ICU error {status.value}", "22023")
         return sliced.grown(codecs.iterdecode(sliced.slices(memoryview(room)[: 2 * count], sliced.PIECE), "utf-16-le"))
 
     return changed

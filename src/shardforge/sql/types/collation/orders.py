@@ -1,16 +1,16 @@
-"""The names of orders, and the key of a text in each.
+"""Parses the names of orders (text orderings), and computes the sort key of a text in each.
 
-    ""             the order of bytes, which needs no keys
-    glibc-2.36     the table of `weights`
-    de-AT          a locale of ICU
-    libc:sv-SE     a locale of the C library with an order of its own, for which ICU's stands in
-    =de-u-ks-...   a nondeterministic order of ICU: texts that it does not tell apart have the same key
+    ""             byte order, which needs no keys
+    glibc-2.36     the table in `weights`
+    de-AT          an ICU locale
+    libc:sv-SE     a C library locale with its own order, for which ICU's is substituted
+    =de-u-ks-...   a nondeterministic ICU order: texts that compare equal have the same key
 
-What stores keys *records* their order. That puts the version of ICU's rules and a digest of its keys before the name:
-`153.128..4711:de-AT`. Release 0.4.0 takes both numbers for a version that it lacks, so it makes no wrong key from them.
-A descriptor has the digest in a field of its own, which that release ignores: see `with_digest`.
+An object that stores keys *records* their order, by prefixing the name with the version of ICU's rules and a digest of
+its keys: `153.128..4711:de-AT`. Release 0.4.0 parses both numbers as one unknown version, so it never generates wrong
+keys from them. A descriptor stores the digest in a separate field, which that release ignores: see `with_digest`.
 
-Invariant: a recorded order gives the same keys on every node, or none.
+Invariant: a recorded order produces either the same keys on every node, or no keys at all.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NAME: Final = re.compile(rf"(?:(\d+(?:\.\d+)*)(?:\.\.(\d+))?(?::|(?==)))?((=)?(
 
 
 class _Name(NamedTuple):
-    """The parts of an order's name. The first two are empty unless it is recorded."""
+    """The parts of an order's name. `version` and `digest` are empty unless the order is recorded."""
 
     version: str
     digest: str
@@ -39,7 +39,7 @@ class _Name(NamedTuple):
     deterministic: bool
 
     def text(self) -> str:
-        """The name."""
+        """Assemble the name."""
         if not self.version:
             return self.plain
         return f"{self.version}{'..' * bool(self.digest)}{self.digest}{':' * self.deterministic}{self.plain}"
@@ -55,7 +55,7 @@ def _name(order: str) -> _Name:
 
 @cache
 def _library(order: str) -> icu.Library | None:
-    """The library that makes the keys of an order of ICU; None if this node lacks it, or no digest tells which."""
+    """Return the library for an ICU order. None if this node lacks it, or no digest identifies it."""
     name = _name(order)
     if not name.version:
         return icu.preferred()
@@ -66,7 +66,7 @@ def _library(order: str) -> icu.Library | None:
 
 
 def is_of_icu(order: str) -> bool:
-    """Whether the keys of an order come from the library ICU."""
+    """Whether an order's keys come from ICU."""
     return order not in ("", WEIGHTS)
 
 
@@ -76,7 +76,7 @@ def is_deterministic(order: str) -> bool:
 
 
 def version_of(order: str) -> str:
-    """The version of the rules of an order of ICU. Raises: 0A000, 22023."""
+    """Return the collation rules version of an ICU order. Raises: 0A000, 22023."""
     return icu.rules_version(icu.preferred(), _name(order).locale)
 
 
@@ -87,7 +87,7 @@ def unrecorded(order: str) -> str:
 
 @cache
 def recorded(order: str) -> str:
-    """The name under which an order gives the same keys for ever. Raises: 0A000, 22023."""
+    """Return the order's name pinned to the current library, so that its keys never change. Raises: 0A000, 22023."""
     name = _name(order)
     if name.version or not is_of_icu(order):
         return order
@@ -95,16 +95,16 @@ def recorded(order: str) -> str:
 
 
 def without_digest(order: str) -> tuple[str, str]:
-    """A recorded order as a descriptor has it: with its version alone, and the digest apart."""
+    """Split a recorded order into the two descriptor fields: the name with its version, and the digest."""
     name = _name(order)
     return name._replace(digest="").text(), name.digest
 
 
 @cache
 def with_digest(order: str, digest: str) -> str:
-    """The recorded order from the two fields of a descriptor.
+    """Rebuild a recorded order from the two fields of a descriptor.
 
-    Earlier releases stored no digest. They took a deterministic order from the pinned library wherever that was there.
+    Earlier releases stored no digest. For a deterministic order they used the pinned library wherever it was available.
     """
     name = _name(order)
     if name.version and not digest and not was_of_system(order):
@@ -113,34 +113,34 @@ def with_digest(order: str, digest: str) -> str:
 
 
 def was_of_system(order: str) -> bool:
-    """Whether releases up to 0.4.0 took an order from the system's library on this platform."""
+    """Whether releases up to 0.4.0 used the system's library for this order on this platform."""
     return is_of_icu(order) and (not is_deterministic(order) or icu.pinned() is None)
 
 
 def lacks_digest(order: str) -> bool:
-    """Whether a recorded order leaves open which library has made its keys. Libraries can share a version."""
+    """Whether a recorded order fails to identify the library that built its keys. Libraries can share a version."""
     name = _name(order)
     return bool(name.version) and not name.digest
 
 
 def digest_by(order: str, library: icu.Library) -> str:
-    """The digest that a library has for a recorded order; "" if its rules have another version."""
+    """Return a library's digest for a recorded order, or "" if its rules have a different version."""
     name = _name(order)
     return icu.digest(library, name.locale) if icu.has_rules(library, name.locale, name.version) else ""
 
 
 def is_available(order: str) -> bool:
-    """Whether this node can make the keys of a recorded order."""
+    """Whether this node can compute the keys of a recorded order."""
     return not is_of_icu(order) or _library(order) is not None
 
 
 def is_current(order: str) -> bool:
-    """Whether a recorded order is the one that this node gives to new keys."""
+    """Whether a recorded order is the one that this node would record for new keys."""
     return not is_of_icu(order) or (is_available(order) and _library(order) == icu.preferred())
 
 
 def text_key(order: str) -> Callable[[str], bytes]:
-    """A function from texts to their keys. If the order is not available, that function raises 0A000."""
+    """Return a function from texts to their keys. If the order is unavailable, that function raises 0A000."""
     if order == WEIGHTS:
         return weights().key
     name, library = _name(order), _library(order)
@@ -149,10 +149,10 @@ def text_key(order: str) -> Callable[[str], bytes]:
 
     def refuse(text: str) -> bytes:
         raise QueryError(
-            f'stored keys have the order of "{name.locale}" by a library ICU that this node lacks',
+            f'stored keys for locale "{name.locale}" were built with an ICU library that this node lacks',
             "0A000",
-            detail=f"Its rules have version {name.version}. Libraries with the same version can make different keys.",
-            hint="REINDEX the table. Or install the library that has made the keys, and restart the node.",
+            detail=f"Its collation version is {name.version}. Libraries of one version can produce different keys.",
+            hint="REINDEX the table, or install the library that built the keys and restart the node.",
         )
 
     return refuse
@@ -164,11 +164,11 @@ def key_text(order: str) -> Callable[[bytes], str]:
 
 
 def case_locale(order: str) -> str:
-    """The locale of ICU whose upper and lower cases go with an order; "" for those of `letters`."""
+    """Return the ICU locale for an order's case mapping, or "" to use the mapping in `letters`."""
     locale = _name(order).locale
     return "" if order == WEIGHTS or (order.startswith(FOR_LIBC) and not icu.has_dotless_i(locale)) else locale
 
 
 def label(order: str) -> str:
-    """The name of a collation that has an order, for EXPLAIN."""
+    """Return the name of a collation with this order, for EXPLAIN."""
     return "en_US" if order == WEIGHTS else f"{_name(order).locale}-x-icu"

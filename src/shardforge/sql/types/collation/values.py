@@ -1,6 +1,7 @@
-"""The keys of values that hold texts. A key is a value of another type, whose usual order is the wanted one.
+"""Collation sort keys for values that contain text.
 
-The key of a text or a document is a bytea. That of an array or a row has the keys of its parts.
+A key is a value of another type whose default order is the desired one. The key of a text or a JSON document is a
+bytea. The key of an array or a row is an array or row of the keys of its parts.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from shardforge.sql.types.values import Array, Record
 
 type Key = Callable[[Any], Any]
 type Order = str | tuple[Order, ...]
-"""The name of an order (`orders`), or that of each field of a row. One name for a row is that of all its texts."""
+"""An order name (`orders`), or one per field of a row. A single name for a row applies to all of its texts."""
 
 BYTEA_ARRAY: Final = 1001
 TEXTS: Final = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.CITEXT, DOTTED_CITEXT})
@@ -30,12 +31,12 @@ _document_key: Final = key_encoder([(oids.JSONB, False, False)])
 
 
 def innermost(type_oid: int) -> int:
-    """The type of an array's elements; any other type itself."""
+    """Return the element type of an array type, or any other type unchanged."""
     return oids.RECORD if type_oid == oids.RECORD_ARRAY else element_of(type_oid) or type_oid
 
 
 def key_type(type_oid: int) -> int:
-    """The type of the keys of a type; 0 if no collation has a say in its order."""
+    """Return the type of a type's keys, or 0 if collation does not affect its order."""
     inner = innermost(type_oid)
     if inner in TEXTS or inner == oids.JSONB:
         return oids.BYTEA if inner == type_oid else BYTEA_ARRAY
@@ -45,7 +46,7 @@ def key_type(type_oid: int) -> int:
 
 
 def names_in(order: Order) -> Iterator[str]:
-    """The names of the orders that make keys, in a row at any depth."""
+    """Yield the names of all orders that need keys, including those nested in rows."""
     if not isinstance(order, str):
         for field in order:
             yield from names_in(field)
@@ -54,7 +55,7 @@ def names_in(order: Order) -> Iterator[str]:
 
 
 def value_key(order: Order, type_oid: int) -> Key:
-    """A function from values that are not NULL to their keys."""
+    """Return a function from non-NULL values to their keys."""
     if innermost(type_oid) != type_oid:
         return _of_arrays(value_key(order, innermost(type_oid)))
     if key_type(type_oid) == oids.RECORD:
@@ -73,7 +74,7 @@ def value_key(order: Order, type_oid: int) -> Key:
 
 
 def comparable(order: Order, type_oid: int) -> Key | None:
-    """A function from values to what Python compares in their order; None if it does so with themselves."""
+    """Return a Python sort key function for values in this order, or None if they compare correctly as is."""
     if not order:
         return sort_key(type_oid)
     key, plain = value_key(order, type_oid), sort_key(key_type(type_oid))
@@ -81,7 +82,7 @@ def comparable(order: Order, type_oid: int) -> Key | None:
 
 
 def keys_in(orders: Sequence[Order], types: Sequence[int]) -> Callable[[Sequence[Any]], list[Any]]:
-    """A function from the values of the first of some columns to a list with keys for those that have an order."""
+    """Return a function that replaces values by their keys in a row prefix, for the columns that have an order."""
     keys = [(place, value_key(order, types[place])) for place, order in enumerate(orders) if order]
 
     def keyed(values: Sequence[Any]) -> list[Any]:
@@ -115,13 +116,13 @@ def _of_rows(order: Order) -> Key:
 
 
 def _fits(order: Order, type_oid: int) -> bool:
-    """Whether a field has keys in an order. The rows of one expression may differ in the types of their fields."""
+    """Whether an order applies to a field's type. Rows from one expression may differ in their field types."""
     kind = key_type(type_oid)
     return bool(kind) if isinstance(order, str) else kind in (oids.RECORD, oids.RECORD_ARRAY)
 
 
 def _with_keys(tree: Any, key: Key) -> Any:
-    """A document whose strings have the bytes of their keys as characters."""
+    """Replace each string in a document by its key, with one character per key byte."""
     yield_point()
     if isinstance(tree, str):
         return key(tree).decode("latin-1")

@@ -1,15 +1,18 @@
-"""The order that most locales of the GNU C library have, from a table that ships with the release. PURE.
+"""The collation order of most GNU C library locales, from a table that ships with the release. PURE.
 
-A character has weights at four levels: its letter, its accents, its case, and itself. Blanks and punctuation have only
-the last. A key has the weights of the whole text, level by level:
+A character has weights at four levels: its base letter, its accents, its case, and the character itself. Blanks and
+punctuation have a weight only at the last level. A key contains the weights of the whole text, level by level:
 
     letters 01 accents 01 <count> cases 01 <count> characters [01 the text's bytes]
 
-The least accents and cases at the end of their level are only counted. The last level tells a text of ASCII, so only
-other texts are appended. The format is FROZEN, because indexes hold it.
+Trailing minimum weights in the accent and case levels are replaced by their count. The last level is enough to
+reconstruct an ASCII text, so the text's bytes are appended only for other texts. The format is FROZEN, because indexes
+store it.
 
-PostgreSQL compares by `strcoll`, which differs from the library's own keys. These keys follow `strcoll`: see `_turned`.
-Source: ISO/IEC 14651, as GNU libc 2.36 has it in localedata/locales/iso14651_t1.
+PostgreSQL compares with `strcoll`, whose order differs from that of the library's own sort keys. These keys follow
+`strcoll`: see `_turned`.
+
+Source: ISO/IEC 14651, as implemented by GNU libc 2.36 in localedata/locales/iso14651_t1.
 """
 
 from __future__ import annotations
@@ -30,19 +33,19 @@ WEIGHTS: Final = "glibc-2.36"
 """The name of the table and of its order."""
 SEPARATOR: Final = b"\x01"
 LEAST: Final = b"\x02"
-"""The weight of no accent, and of lower case."""
+"""The minimum weight, which denotes no accent and lower case."""
 SKIPPED: Final = b"\xff"
-"""The last level of a character that has no weight there. It makes the positions of the others count."""
+"""The last-level placeholder for a character without a weight there. It makes other characters' positions count."""
 CONTRACTIONS: Final = range(0xD800, 0xE000)
-"""No text has these code points, so they stand for the contractions."""
+"""The surrogate code points, which never occur in text, are used to represent contractions."""
 UNLISTED: Final = 0x10FFFF
-"""Each byte of a character that the table lacks has the weights of this one."""
+"""Each byte of a character that is missing from the table gets the weights of this code point."""
 FORWARD, BACKWARD, SIGN, _SEVERAL_SIGNS = "a", "0", "-", "="
-"""The kinds of characters: letters; digits and combining marks; those without an accent's weight; unlisted ones."""
+"""The character kinds: letters; digits and combining marks; those without an accent weight; unlisted ones."""
 OVERLOOKING: Final = (b"00a", b"0-a")
-"""The kinds of three characters of which the first one's accent does not count."""
+"""Sequences of three character kinds in which the first character's accent weight is ignored."""
 COUNTS: Final = tuple(SEPARATOR + bytes([byte]) for byte in range(LEAST[0], 255))
-"""The ends of a level, by the number of least weights that they stand for."""
+"""The terminators of a level, indexed by the number of trailing minimum weights that they replace."""
 _BACKWARD_RUN: Final = re.compile(f"[^{FORWARD}]{{2,}}")
 _DIGIT: Final = ord(BACKWARD)
 _KIND, _CONTRACTED = 5, 6
@@ -51,7 +54,7 @@ _PIECE: Final = 1024
 
 
 class _Level(dict[int, str]):
-    """One level as a table for `str.translate`, with a character for each byte. It reads a line when that is needed."""
+    """One weight level as a `str.translate` table, with one character per byte. Lines are parsed on demand."""
 
     def __init__(self, lines: list[bytes], field: int) -> None:
         super().__init__()
@@ -81,14 +84,14 @@ def _field(line: bytes, place: int) -> bytes:
 
 
 class Weights:
-    """The table. A line has a code point, its four levels, its kind, and the characters of a contraction, in hex."""
+    """The weight table. Each line has, in hex, a code point, four levels, a kind and a contraction's characters."""
 
     def __init__(self, lines: list[bytes]) -> None:
         self._levels = letters, _, cases, characters, kinds = [_Level(lines, field) for field in range(1, _CONTRACTED)]
         self.letters, self.cases, self.characters = letters.of_ascii(), cases.of_ascii(), characters.of_ascii()
         self.kinds = kinds.of_ascii()
         self.signs = bytes(code for code in range(128) if not letters[code])
-        """The characters of ASCII that have only the last level."""
+        """The ASCII characters that have a weight only at the last level."""
         self._ascii = bytes.maketrans(self.characters[:128], bytes(range(128)))
         start, stop = (bisect_left(lines, b"%06x" % code) for code in (CONTRACTIONS.start, CONTRACTIONS.stop))
         self._codes = codes = {_field(line, _CONTRACTED).decode(): chr(int(line[:6], 16)) for line in lines[start:stop]}
@@ -96,7 +99,7 @@ class Weights:
         self._may_contract = re.compile(f"[{''.join(sorted({one[1] for one in codes}))}]").search
         changing = [one for one, code in codes.items() if one[2:] or one.translate(letters) != code.translate(letters)]
         self._open_ends = "".join({character for one in changing for character in one[:-1]})
-        """The characters whose letter may depend on what follows them."""
+        """The characters whose letter weight may depend on the characters that follow."""
 
     def key(self, text: str) -> bytes:
         """The sort key of a text."""
@@ -116,12 +119,12 @@ class Weights:
         return sliced.joined(found if text.isascii() else [*found, SEPARATOR, sliced.encoded(text)])
 
     def text(self, key: bytes) -> str:
-        """The text that has a key."""
+        """Recover the text from its key."""
         levels = key.split(SEPARATOR, 4)
         return (levels[4] if len(levels) > 4 else levels[3].lstrip(b"\xff")[1:].translate(self._ascii)).decode()
 
     def beginning(self, prefix: str) -> bytes:
-        """The bytes that begin the key of every text with a prefix."""
+        """Return the key prefix that is shared by all texts that start with `prefix`."""
         return self._weighed(prefix.rstrip(self._open_ends))[0]
 
     def _weighed(self, text: str) -> list[bytes]:
@@ -132,7 +135,7 @@ class Weights:
         return [one.translate(level).encode("latin-1") for one, level in levels]
 
     def _pieces(self, text: str) -> Iterator[str]:
-        """The text in pieces, none of which ends amid a contraction."""
+        """Split a text into chunks without splitting any contraction."""
         start, longest = 0, max(map(len, self._codes))
         while start < len(text):
             yield_point()
@@ -145,9 +148,10 @@ class Weights:
 
 
 def _turned(text: str, kinds: str) -> str:
-    """The characters in the order in which their accents count: all but letters go backwards.
+    """Reorder characters for the accent level, in which runs of non-letters are read backwards.
 
-    Where a letter follows such a run, `strcoll` overlooks the last but one of it. So "10 a" comes before "10, a".
+    If a letter follows such a run, `strcoll` ignores the run's second-to-last character. As a result, "10 a" sorts
+    before "10, a".
     """
     for run in reversed(list(_BACKWARD_RUN.finditer(kinds))) if BACKWARD in kinds else ():
         start, end = run.span()
@@ -159,21 +163,21 @@ def _turned(text: str, kinds: str) -> str:
 
 
 def _counted(level: bytes) -> tuple[bytes, bytes]:
-    """A level without the least weights at its end, and their number."""
+    """Split a level into its weights without the trailing minimum ones, and the encoded count of those."""
     kept = sliced.right_stripped(level, LEAST)
     full, rest = divmod(len(level) - len(kept), len(COUNTS))
     return kept, SEPARATOR + b"\xff" * full + COUNTS[rest][1:]
 
 
 def _any_of(texts: list[str]) -> re.Pattern[str]:
-    """A pattern that tries sorted texts in their order. It compares each first character only once."""
+    """Build a pattern that tries sorted texts in order, and compares each distinct first character only once."""
     groups = groupby(texts, lambda text: text[0])
     return re.compile("|".join(f"{first}(?:{'|'.join(text[1:] for text in group)})" for first, group in groups))
 
 
 @cache
 def weights() -> Weights:
-    """The table, which is read when it is first needed."""
+    """Return the weight table, loading it on first use."""
     return Weights(gzip.decompress(_file("tsv.gz")).split(b"\n"))
 
 

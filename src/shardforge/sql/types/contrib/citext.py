@@ -1,4 +1,4 @@
-"""citext: text that compares without regard to case. Source: PostgreSQL 15, contrib/citext."""
+"""citext, the case-insensitive text type. Source: PostgreSQL 15, contrib/citext."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""cube: a point or a box in up to a hundred dimensions, of extension cube.
+"""The type of extension cube: a point or a box in up to 100 dimensions.
 
-It is a tuple of corners: of one for a point, else of two opposite ones in any order. A corner is a tuple of floats.
+A value is a tuple of corners: one for a point, and otherwise two opposite ones in either order. A corner is a tuple of
+floats.
+
 Source: PostgreSQL 15, contrib/cube/{cube.c,cubeparse.y,cubescan.l}.
 """
 
@@ -41,14 +43,14 @@ def cube_of(one: Corner, other: Corner) -> Cube:
 
 
 def ranges(cube: Cube, dimensions: int = 0) -> list[tuple[float, float]]:
-    """The least and greatest coordinate of each dimension, filled up with zeros to at least `dimensions`."""
+    """Return (minimum, maximum) for each dimension, padded with zeros to at least `dimensions`."""
     found = [(a, b) if a < b else (b, a) for a, b in zip(cube[0], cube[-1], strict=True)]
     return found + [(0.0, 0.0)] * (dimensions - len(found))
 
 
 @total_ordering
 class CubeOrder:
-    """A cube's place among others, as cube_cmp sees it."""
+    """A sort key that orders cubes as cube_cmp does."""
 
     __slots__ = ("ranges",)
 
@@ -79,7 +81,7 @@ class CubeOrder:
 
 
 class _Reader:
-    """The tokens of a cube's text."""
+    """A tokenizer for cube literals."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -95,12 +97,12 @@ class _Reader:
         self.at, self.token = found.end(), group_of(found, 1)
 
     def fail(self) -> NoReturn:
-        """22P02 for a token that cannot stand there."""
+        """Raise a syntax error (22P02) at the current token."""
         where = f'at or near "{abridged(self.token)}"' if self.token else "at end of input"
         raise _invalid(f"syntax error {where}")
 
     def take(self, mark: str) -> None:
-        """Go on behind a mark."""
+        """Consume the token `mark`, or fail."""
         if self.token != mark:
             self.fail()
         self.go_on()
@@ -118,7 +120,7 @@ class _Reader:
             self.go_on()
 
     def corner(self) -> list[str]:
-        """Numbers in parentheses, or none."""
+        """Read a parenthesized list of numbers, which may be empty."""
         self.take("(")
         found = [] if self.token == ")" else self.numbers()
         self.take(")")

@@ -1,4 +1,4 @@
-"""hstore: texts by names. A value is its pairs, shorter names first.
+"""hstore, a map from text keys to text values. It is stored as pairs, with shorter keys first.
 
 Source: PostgreSQL 15, contrib/hstore/hstore_io.c.
 """
@@ -26,7 +26,7 @@ from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
 type Hstore = Sequence[tuple[str, str | None]]
-"""The pairs are `frozen`, in the order of the keys of jsonb."""
+"""A `frozen` sequence of pairs, in jsonb key order."""
 
 _QUOTED: Final = r'"((?:[^"\\]++|\\.)*)"'
 _KEY: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]++|\\.)*))\s*", re.DOTALL | re.ASCII)
@@ -37,7 +37,7 @@ _NUMBER: Final = struct.Struct("!i")
 
 
 def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> Hstore:
-    """The value with these pairs; of those with the same name, the first counts."""
+    """Build an hstore from pairs. If a key is duplicated, the first pair wins."""
     given = list_of(pairs)
     given.reverse()
     return frozen(ordered_object(given).items())
@@ -58,7 +58,7 @@ def _part(found: re.Match[str]) -> str:
 
 
 def parse_hstore(text: str) -> Hstore:
-    """`a=>1, "b c"=>NULL`. Raises: 22P02."""
+    """Parse a literal such as `a=>1, "b c"=>NULL`. Raises: 22P02."""
     return hstore_of(_pairs(text))
 
 
@@ -87,7 +87,7 @@ def _quoted(text: str) -> str:
 
 
 def format_hstore(value: Hstore) -> str:
-    """Names and texts always in quotes."""
+    """Format an hstore, always quoting keys and values."""
     pairs = frozen(f"{_quoted(key)}=>{'NULL' if item is None else _quoted(item)}" for key, item in each(value))
     return sliced.enclosed("", pairs, ", ", "")
 

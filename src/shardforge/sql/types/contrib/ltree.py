@@ -1,6 +1,8 @@
-"""ltree: paths of labels, and the two kinds of patterns for them. All are kept as text, which orders as labels do.
+"""The label path type ltree, and its two pattern types lquery and ltxtquery.
 
-A pattern becomes a regular expression over a path with a dot behind each label.
+All three are stored as text, which sorts in label order. A pattern is compiled to a regular expression that is matched
+against the path with a dot after each label.
+
 Source: PostgreSQL 15, contrib/ltree/{ltree_io,lquery_op,ltxtquery_io,ltxtquery_op}.c.
 """
 
@@ -34,7 +36,7 @@ _TOKEN: Final = re.compile(rf"[{WIDE_BLANKS}]*(?:([&|!()])|(\w+)([@%*]*))")
 
 
 def parse_path(text: str) -> str:
-    """`Top.Science`; the empty path has no labels. Raises: 42601."""
+    """Validate a path such as `Top.Science`. The empty path has no labels. Raises: 42601."""
     at = 0 if text.startswith(".") else sliced.run_end(_PATH, without_newer(text), 0)
     if 0 <= (empty_label := text.find("..")) < at:
         at = empty_label
@@ -173,7 +175,7 @@ def shown(tree: tuple[Any, ...], *, inside: bool = False) -> str:
 
 
 def holds(tree: tuple[Any, ...], path: str) -> bool:
-    """Whether the labels of a path (with a dot behind each) fulfil the query."""
+    """Whether a path (with a dot after each label) satisfies the query."""
     sign = tree[0]
     if sign == "word":
         return re.search(rf"(?:\A|(?<=\.))(?:{label_pattern(tree[1], tree[2])})", path) is not None
@@ -188,14 +190,14 @@ def holds(tree: tuple[Any, ...], path: str) -> bool:
 
 
 def only_ascii(text: str, type_name: str = "ltree") -> str:
-    """A text to be parsed under LC_CTYPE C, where no label has other letters. Raises: 42601."""
+    """Check that a text is ASCII, as labels must be under LC_CTYPE C, and return it. Raises: 42601."""
     if not text.isascii():
         raise QueryError(f"{type_name} syntax error at character {sliced.run_end(_ASCII, text, 0) + 1}", "42601")
     return text
 
 
 def _codec(oid: int, name: str, parse_any: Input) -> Codec:
-    """Text, behind a version byte in binary form."""
+    """Build a codec for a type whose binary form is a version byte followed by its text."""
 
     def reader(settings: TypeSettings) -> Input:
         return (lambda text: parse_any(only_ascii(text, name))) if has_ascii_ctype(settings) else parse_any

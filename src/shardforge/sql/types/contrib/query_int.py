@@ -1,6 +1,7 @@
-"""query_int of extension intarray: which numbers an array is to have, as `1 & (2 | !3)`.
+"""query_int of extension intarray: a condition on an array's members, such as `1 & (2 | !3)`.
 
-Its grammar and its text are those of ltxtquery, with numbers for words.
+Its grammar and text form are those of ltxtquery, with numbers instead of words.
+
 Source: PostgreSQL 15, contrib/intarray/_int_bool.c.
 """
 
@@ -23,7 +24,7 @@ _NUMBER: Final = re.compile(r"-?[0-9]+")
 
 @lru_cache(maxsize=256)
 def query_tree(text: str) -> tuple[Any, ...]:
-    """The tree of `ltree.text_query`. Raises: 42601."""
+    """Parse a query into a tree in the form of `ltree.text_query`. Raises: 42601."""
     check_short(text, "the query")
     try:
         tree = text_query(text, _TOKEN)

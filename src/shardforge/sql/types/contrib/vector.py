@@ -1,4 +1,6 @@
-"""vector and halfvec: numbers of single and half precision. A value is their bytes, which numpy reads as they are.
+"""The types vector (single precision) and halfvec (half precision).
+
+A value is the raw bytes of its elements, which numpy reads directly.
 
 Source: pgvector 0.8.1, src/vector.c and src/halfvec.c.
 """
@@ -23,20 +25,20 @@ _HEAD: Final = struct.Struct("!HH")
 
 
 def data_error(message: str) -> QueryError:
-    """A vector that there cannot be."""
+    """Build the error (22000) for an invalid vector."""
     return QueryError(message, "22000")
 
 
 class VectorType:
-    """One of the two types. Both compute in single precision."""
+    """The type vector or halfvec. Both compute in single precision."""
 
     def __init__(self, oid: int, name: str, width: int) -> None:
-        """`width`: the bytes of a number."""
+        """`width` is the size of one element in bytes."""
         self.oid, self.name, self.width = oid, name, width
         self.form = np.dtype(f"<f{width}")
 
     def numbers_of(self, value: bytes) -> Any:
-        """The numbers as an array of numpy."""
+        """Return a vector's elements as a numpy array."""
         return np.frombuffer(value, self.form).astype(_SINGLE, copy=False)
 
     def matrix_of(self, values: Sequence[bytes], dimensions: int) -> Any:
@@ -44,11 +46,11 @@ class VectorType:
         return self.numbers_of(b"".join(values)).reshape(-1, dimensions)
 
     def different_dimensions(self, left: bytes, right: bytes) -> QueryError:
-        """The error for two vectors that have no distance."""
+        """Build the error for two vectors with different dimensions."""
         return data_error(f"different {self.name} dimensions {len(left) // self.width} and {len(right) // self.width}")
 
     def vector_of(self, numbers: Iterable[float] | Any, words: Sequence[str] = ()) -> bytes:
-        """The vector with these numbers, which were written as `words`. Raises: 22000, 22003, 54000."""
+        """Build a vector from numbers. `words` is their source text, for errors. Raises: 22000, 22003, 54000."""
         with np.errstate(over="ignore"):
             singles = np.asarray(numbers, _SINGLE)
             found = singles.astype(self.form, copy=False)
@@ -69,7 +71,7 @@ class VectorType:
         return tuple(self.numbers_of(value).tolist())
 
     def as_codec(self) -> Codec:
-        """The type's formats."""
+        """Build the type's codec."""
         return Codec(
             self.oid,
             plain(self._parse),
@@ -149,7 +151,7 @@ class BitVectors:
         return bits.astype(_SINGLE).reshape(len(values), dimensions)
 
     def different_dimensions(self, left: str, right: str) -> QueryError:
-        """The error for two strings that have no distance."""
+        """Build the error for two bit strings with different lengths."""
         return data_error(f"different bit lengths {len(left)} and {len(right)}")
 
 

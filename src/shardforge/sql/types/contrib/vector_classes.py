@@ -1,4 +1,4 @@
-"""The operator classes of vector indexes, by name alone: a node that has no vectors never loads numpy."""
+"""The names of the vector operator classes. They are separate so that only nodes with vectors load numpy."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ DISTANCES: Final = {
 
 
 def distance_of_class(operator_class: str) -> str:
-    """The function of an index column; "" is the default class."""
+    """Return the distance function of an operator class. "" is the default class."""
     return DISTANCES.get(operator_class, "l2_distance")

@@ -48,17 +48,17 @@ def l2_distance(kind: VectorType, left: bytes, right: bytes) -> float:
 
 
 def inner_product(kind: VectorType, left: bytes, right: bytes) -> float:
-    """The sum of the products."""
+    """The inner product."""
     return float(np.dot(*_pair(kind, left, right)))
 
 
 def negative_inner_product(kind: VectorType, left: bytes, right: bytes) -> float:
-    """The negated inner product, which is less for more similar vectors: `<#>`."""
+    """The negated inner product (`<#>`), which is smaller for more similar vectors."""
     return -inner_product(kind, left, right)
 
 
 def cosine_distance(kind: VectorType, left: bytes, right: bytes) -> float:
-    """1 less the cosine of the angle: `<=>`. NaN where one has no direction."""
+    """1 minus the cosine of the angle (`<=>`). NaN if either vector is zero."""
     a, b = _pair(kind, left, right)
     lengths = math.sqrt(float(np.dot(a, a)) * float(np.dot(b, b)))
     return 1 - max(-1.0, min(1.0, float(np.dot(a, b)) / lengths)) if lengths else math.nan
@@ -70,7 +70,7 @@ def spherical_distance(kind: VectorType, left: bytes, right: bytes) -> float:
 
 
 def l1_distance(kind: VectorType, left: bytes, right: bytes) -> float:
-    """The sum of the differences: `<+>`."""
+    """The sum of the absolute differences (`<+>`)."""
     a, b = _pair(kind, left, right)
     return float(np.abs(a - b).sum())
 
@@ -88,7 +88,7 @@ def hamming_distance(kind: BitVectors, left: str, right: str) -> float:
 
 
 def jaccard_distance(kind: BitVectors, left: str, right: str) -> float:
-    """1 less the share of all ones that both have: `<%>`."""
+    """1 minus the ratio of bits set in both to bits set in either (`<%>`)."""
     a, b = _bit_pair(kind, left, right)
     return 1 - (a & b).bit_count() / max((a | b).bit_count(), 1)
 
@@ -105,7 +105,7 @@ def norm(kind: VectorType, value: bytes) -> float:
 
 
 def l2_normalize(kind: VectorType, value: bytes) -> bytes:
-    """The vector of length 1 in the same direction; zeros if it has none."""
+    """Scale a vector to length 1. A zero vector stays zero."""
     length = norm(kind, value)
     return kind.vector_of(kind.numbers_of(value).astype("f8") / length) if length else bytes(len(value))
 
@@ -116,7 +116,7 @@ def binary_quantize(kind: VectorType, value: bytes) -> str:
 
 
 def subvector(kind: VectorType, value: bytes, start: int, count: int) -> bytes:
-    """A part, counted as `substring` counts. Raises: 22000 if it is empty."""
+    """Return a subvector, with `start` and `count` as in `substring`. Raises: 22000 if it is empty."""
     return kind.vector_of(kind.numbers_of(value)[max(start - 1, 0) : max(start - 1 + count, 0)])
 
 
@@ -163,7 +163,8 @@ def from_array(kind: VectorType, value: Array, typmod: int, explicit: bool) -> A
         raise data_error("array must be 1-D")
     if None in value.elements:
         raise QueryError("array must not contain nulls", "22004")
-    numbers = [float(item) for item in value.elements[: DIMENSIONS_MAX + 1]]  # one more is refused as many more are
+    # One extra element is enough to trigger the error.
+    numbers = [float(item) for item in value.elements[: DIMENSIONS_MAX + 1]]
     return sized(kind, kind.vector_of(numbers), typmod, explicit)
 
 
@@ -180,7 +181,7 @@ def to_other_precision(kind: VectorType, value: bytes, typmod: int, explicit: bo
 
 
 def sized(kind: VectorType, value: bytes, typmod: int, explicit: bool) -> Any:
-    """The vector, if it has the dimensions that are asked for. Raises: 22000."""
+    """Check that a vector has the dimensions that the typmod requires, and return it. Raises: 22000."""
     return apply_typmod(kind.oid, typmod, value, explicit)
 
 

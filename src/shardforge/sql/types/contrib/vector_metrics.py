@@ -1,6 +1,6 @@
-"""The distances by which vectors are sorted and indexed, each computed for many vectors at once.
+"""Batched versions of the distance functions by which vectors are sorted and indexed.
 
-The steps are those of `vector_math`, in the same precision, so both give the same numbers.
+They use the same operations and precision as `vector_math`, so both produce the same results.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _jaccard(rows: Any, around: Any) -> Any:
 
 
 class Measure(NamedTuple):
-    """A distance between rows of numbers. `rounding` is its absolute error near 0, where a relative one says little."""
+    """A batched distance function. `rounding` is its absolute error near 0, where relative error is meaningless."""
 
     of_rows: Callable[[Any, Any], Any]
     rounding: float = 0.0
@@ -53,7 +53,7 @@ class Metric(NamedTuple):
     kind: VectorType | BitVectors
 
     def distances(self, vectors: Sequence[Any], around: Any) -> Any:
-        """The distance of each vector, as an array. Raises: 22000 when dimensions differ."""
+        """Return the distance of each vector from `around`, as an array. Raises: 22000 if dimensions differ."""
         kind, dimensions = self.kind, len(around) // self.kind.width
         if set(map(len, vectors)) - {len(around)}:
             raise kind.different_dimensions(next(one for one in vectors if len(one) != len(around)), around)
@@ -61,7 +61,7 @@ class Metric(NamedTuple):
             return self.measure.of_rows(kind.matrix_of(vectors, dimensions), kind.matrix_of([around], dimensions)[0])
 
     def error_at(self, distance: float) -> float:
-        """How far two ways of summing in single precision may disagree about a distance."""
+        """Bound the difference between two single-precision computations of a distance that sum in different orders."""
         return abs(distance) * 1e-5 + self.measure.rounding
 
 
@@ -76,16 +76,16 @@ METRICS: Final = {
     for kind in (VECTOR, HALFVEC)
     for name, measure in (("l2", L2), ("ip", INNER_PRODUCT), ("cosine", COSINE), ("l1", L1))
 } | {"hamming_distance": Metric(L1, BITS), "jaccard_distance": Metric(JACCARD, BITS)}
-"""By the `prosrc` of the operator's function."""
+"""The metrics, keyed by the `prosrc` of the operator's function."""
 
 
 def metric_of_class(operator_class: str) -> Metric:
-    """The distance of an index column; "" is the default class."""
+    """Return the metric of an operator class. "" is the default class."""
     return METRICS[distance_of_class(operator_class)]
 
 
 class NearestSoFar:
-    """The least distances from one vector among those that were seen, `wanted` at most."""
+    """Tracks the `wanted` smallest distances from one vector among all vectors seen so far."""
 
     def __init__(self, metric: Metric, around: bytes | str, wanted: int) -> None:
         self._metric = metric
@@ -94,7 +94,7 @@ class NearestSoFar:
         self._least: Any = np.empty(0)
 
     def admit(self, vectors: Sequence[bytes | str | None]) -> list[int]:
-        """See more vectors: the places of those that may be among the nearest in the end. Raises: 22000."""
+        """Process a batch, and return the positions of vectors that may end up among the nearest. Raises: 22000."""
         present = [vector for vector in vectors if vector is not None]
         distances = self._metric.distances(present, self._around)
         if len(present) < len(vectors):
@@ -108,5 +108,5 @@ class NearestSoFar:
         return places
 
     def count_below(self, distance: float) -> int:
-        """How many of them are less than a distance."""
+        """Count the tracked distances that are less than `distance`."""
         return int(np.searchsorted(self._least, distance))

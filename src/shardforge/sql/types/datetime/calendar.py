@@ -1,7 +1,7 @@
-"""The calendar under every date/time type: Julian day numbers, field splitting, ranges and rounding.
+"""Calendar arithmetic for all date/time types: Julian day numbers, field splitting, ranges and rounding.
 
-Dates are days and timestamps microseconds since 2000-01-01 on the proleptic Gregorian calendar; year 0 is
-1 BC. Nothing here knows text or time zones. Source: PostgreSQL 15, src/include/datatype/timestamp.h (the
+Dates are days, and timestamps are microseconds, since 2000-01-01 in the proleptic Gregorian calendar. Year 0 is 1 BC.
+This module is independent of text formats and time zones. Source: PostgreSQL 15, src/include/datatype/timestamp.h (the
 ranges) and appendix B.7 of its manual (Julian days).
 """
 
@@ -38,7 +38,7 @@ _MONTH_DAYS = (31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 
 
 class Fields(NamedTuple):
-    """A moment split into calendar fields."""
+    """A timestamp split into calendar fields."""
 
     year: int
     month: int
@@ -73,7 +73,7 @@ def julian_of(year: int, month: int, day: int) -> int:
 
 @lru_cache(maxsize=4096)
 def date_of_julian(julian: int) -> tuple[int, int, int]:
-    """Year, month and day of a Julian day number. Most rows of a table share their day with others."""
+    """Return the year, month and day of a Julian day number. Cached, because rows often share a date."""
     julian += 32044
     quad = julian // 146097
     extra = (julian - quad * 146097) * 4 + 3
@@ -88,7 +88,7 @@ def date_of_julian(julian: int) -> tuple[int, int, int]:
 
 
 def is_valid_julian(year: int, month: int) -> bool:
-    """Whether PostgreSQL counts days in this month at all: from 4714 BC November to 5874898 May."""
+    """Whether a month is within PostgreSQL's Julian day range: November 4714 BC to May 5874898."""
     return (year > -4713 or (year == -4713 and month >= 11)) and (year < 5874898 or (year == 5874898 and month < 6))
 
 

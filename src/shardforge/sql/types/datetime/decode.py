@@ -1,8 +1,8 @@
-"""Fields of date/time text into calendar fields and a zone, by PostgreSQL's interpretation rules.
+"""Interprets tokenized date/time text as calendar fields and a zone, following PostgreSQL's rules.
 
-`decode` serves date, timestamp and timestamptz; `decode_time` serves time and timetz, where a date is optional.
-The order in which ambiguous numbers are read follows DateStyle. Ranges of the target types are checked by
-datetime_text, not here. Source: PostgreSQL 15, appendix B.1.
+`decode` handles date, timestamp and timestamptz. `decode_time` handles time and timetz, where a date is optional.
+DateStyle determines the order of ambiguous numbers. The ranges of the target types are checked by `datetime.text`, not
+here. Source: PostgreSQL 15, appendix B.1.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ _NOTHING: frozenset[str] = frozenset()
 _LEADING_INT = re.compile(r"[+-]?\d+", re.ASCII)
 
 Clock = Callable[[], int]
-"""Answers the transaction's start in UTC microseconds; refuses when there is no clock."""
+"""Returns the transaction's start time in UTC microseconds, or raises if no clock is available."""
 
 
 def leading_integer(text: str, overflow: Problem = Problem.FIELD_OVERFLOW, bits: int = 32) -> tuple[int, str]:
-    """The integer of the width `bits` that `text` begins with (0 for none), and the rest."""
+    """Split off a leading integer (0 if absent) that must fit in `bits` bits, and return it with the rest."""
     match = _LEADING_INT.match(text)
     if match is None:
         return 0, text
@@ -114,7 +114,7 @@ def decode_clock_time(text: str, *, minute_to_second: bool = False) -> tuple[int
 class Decoded:
     """A decoded date/time text: a `special` value ("epoch", "early", "late"), or fields and an offset.
 
-    `offset` is seconds EAST, None when the text named no zone.
+    `offset` is in seconds EAST of UTC, or None if the text specified no zone.
     """
 
     def __init__(self) -> None:
@@ -134,7 +134,7 @@ class Decoded:
 
 
 class _Decoder:
-    """Decodes one token list. `out.seen` holds the fields met so far, and each may appear once."""
+    """Decodes one token list. `out.seen` holds the fields seen so far, each of which may appear only once."""
 
     def __init__(self, tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) -> None:
         self.tokens = tokens
@@ -216,7 +216,7 @@ class _Decoder:
         return frozenset(("zone",))
 
     def _time_with_zone(self, text: str, seen: set[str]) -> frozenset[str]:
-        """A run-together time with a zone behind it: hhmmss-zz."""
+        """Decode a run-together time followed by a zone: hhmmss-zz."""
         if seen >= TIME or "-" not in text:
             raise bad_format()
         at = text.index("-")
@@ -275,7 +275,7 @@ class _Decoder:
         return self._plain_number(text, seen, text_month=self.text_month and not self.time_only)
 
     def _labelled(self, text: str) -> frozenset[str]:
-        """A number behind a field label, as in y2001m02d04 or J2451187."""
+        """Decode a number that follows a field label, as in y2001m02d04 or J2451187."""
         label, self.label = self.label, ""
         value, rest = leading_integer(text)
         if rest.startswith("."):
@@ -313,7 +313,7 @@ class _Decoder:
         raise bad_format()
 
     def _plain_number(self, text: str, seen: set[str], *, text_month: bool) -> frozenset[str]:
-        """A short number; what it is follows from what was read so far, and DateStyle."""
+        """Decode a short number. The fields seen so far and DateStyle determine which field it is."""
         length = len(text)
         value, rest = leading_integer(text)
         if rest.startswith("."):
@@ -329,7 +329,7 @@ class _Decoder:
         if dated == DATE:
             return self._concatenated(text, seen)
         if dated == {"year", "month"} and text_month and length >= 3 and self.two_digit_year:
-            # DD-MON-YYYY: the first number was taken for a year and was the day.
+            # DD-MON-YYYY: the first number was assumed to be the year, but it is the day.
             self.out.day, self.out.year = self.out.year, value
             self.two_digit_year = False
             return frozenset(("day",))
@@ -356,7 +356,7 @@ class _Decoder:
         return "year" if dated == {"month", "day"} else ""
 
     def _concatenated(self, text: str, seen: set[str]) -> frozenset[str]:
-        """Run-together digits: yyyymmdd, yymmdd, hhmmss or hhmm, the times with a fraction."""
+        """Decode run-together digits: yyyymmdd, yymmdd, hhmmss or hhmm. A time may have a fraction."""
         digits, point, fraction = text.partition(".")
         out = self.out
         if point:
@@ -456,7 +456,7 @@ class _Decoder:
         out.year, out.month, out.day = date_of_julian(day)
         return DATE
 
-    # Afterwards -------------------------------------------------------------------------------
+    # Final steps ------------------------------------------------------------------------------
 
     def _set_time(self, hour: int, minute: int, second: int, micros: int) -> None:
         out = self.out
@@ -498,7 +498,7 @@ class _Decoder:
             out.hour += 12
 
     def zone_offset(self, fields: Fields) -> int:
-        """Seconds east of the zone the text named, at that local time."""
+        """Return the offset, in seconds east, of the zone named in the text at this local time."""
         zone = self.named_zone
         assert zone is not None, "the caller checked"
         if "dst" in self.out.seen:
@@ -527,7 +527,7 @@ def _time_overflows(out: Decoded) -> bool:
 
 
 def decode(tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) -> Decoded:
-    """A date with or without time; `order` is MDY, DMY or YMD and `zone` the session's."""
+    """Decode a date with an optional time. `order` is MDY, DMY or YMD, and `zone` is the session's zone."""
     decoder = _Decoder(tokens, order, clock, zone)
     out = decoder.run(time_only=False)
     if out.special:
@@ -545,7 +545,7 @@ def decode(tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) -> Deco
 
 
 def decode_time(tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) -> Decoded:
-    """A time of day, perhaps with a date that only helps to find the zone's offset."""
+    """Decode a time of day. An optional date is used only to determine the zone's offset."""
     decoder = _Decoder(tokens, order, clock, zone)
     out = decoder.run(time_only=True)
     if _time_overflows(out):
@@ -574,7 +574,7 @@ def _dynamic_offset_now(decoder: _Decoder, zone: tz.Zone) -> int:
 
 
 def no_clock() -> int:
-    """The clock of a caller that has none."""
+    """The `Clock` for callers without a current time. It always raises 0A000."""
     raise QueryError(
         'date/time input that depends on the current time, such as "now", is not supported here',
         "0A000",

@@ -1,6 +1,7 @@
 """The codec of interval. Its text forms are in `interval_text`.
 
-Order and equality are by total length, months of 30 days: '1 mon' = '30 days'. Source: PostgreSQL 15, section 8.5.4.
+Intervals are compared by total length, with 30 days per month, so '1 mon' = '30 days'. Source: PostgreSQL 15, section
+8.5.4.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Intervals as text in the IntervalStyles sql_standard, iso_8601 and postgres_verbose; `interval_text` writes postgres.
+"""Formats intervals in the IntervalStyles sql_standard, iso_8601 and postgres_verbose.
+
+`interval_text` implements the postgres style.
 
 Source: PostgreSQL 15, EncodeInterval in src/backend/utils/adt/datetime.c.
 """
@@ -13,7 +15,7 @@ from shardforge.sql.types.values import Interval
 
 
 class IntervalFields(NamedTuple):
-    """An interval's fields; those of one part of it (months, days, time) have the same sign."""
+    """An interval's fields. Fields derived from the same part (months, days or time) have the same sign."""
 
     year: int
     month: int
@@ -37,14 +39,14 @@ def interval_fields(value: Interval) -> IntervalFields:
 
 
 def _seconds(micros: int, width: int = 0) -> str:
-    """Seconds without their sign, with as many digits of a fraction as they need."""
+    """Format unsigned seconds, with only as many fractional digits as needed."""
     second, fraction = divmod(abs(micros), USECS_PER_SECOND)
     text = f"{second:0{width}d}"
     return f"{text}.{fraction:06d}".rstrip("0") if fraction else text
 
 
 def sql_standard(value: Interval) -> str:
-    """1-2, or 3 4:05:06; with signs on everything where the standard has no form for the value."""
+    """Format as 1-2 or 3 4:05:06. Values that the standard cannot express get a sign on every part."""
     fields = interval_fields(value)
     negative, positive = any(f < 0 for f in fields), any(f > 0 for f in fields)
     if not negative and not positive:
@@ -72,7 +74,7 @@ def iso_8601(value: Interval) -> str:
 
 
 def postgres_verbose(value: Interval) -> str:
-    """@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs; the first field's sign is told by `ago`."""
+    """Format as @ 1 year 2 mons 3 days 4 hours 5 mins 6 secs. A negative first field is expressed by `ago`."""
     fields = interval_fields(value)
     ago = next((field < 0 for field in fields if field), False)
     text = "@"

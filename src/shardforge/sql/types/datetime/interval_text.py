@@ -1,7 +1,8 @@
-"""Interval text in all the styles PostgreSQL reads, and its `postgres` output style.
+"""Parses intervals in all styles that PostgreSQL accepts, and formats them in the `postgres` style.
 
-Verbose ('1 year 2 mons ago'), SQL standard ('1-2', '3 4:05:06') and ISO 8601 ('P1Y2M', 'P0001-02-03') are read
-alike; fractions cascade to smaller units as PostgreSQL's do. Invariant: output(input(x)) reads back the same.
+The verbose ('1 year 2 mons ago'), SQL standard ('1-2', '3 4:05:06') and ISO 8601 ('P1Y2M', 'P0001-02-03') forms are all
+accepted. Fractions cascade to smaller units as in PostgreSQL. Invariant: output(input(x)) parses to the same value.
+
 Source: PostgreSQL 15, section 8.5.4 and 8.5.5.
 """
 
@@ -72,7 +73,7 @@ _SECONDS = frozenset(("second", "millisecond", "microsecond"))
 
 
 class _Sum:
-    """An interval being added up; overflow is noticed as it happens."""
+    """Accumulates the fields of an interval, checking for overflow at each step."""
 
     def __init__(self) -> None:
         self.years = self.months = self.days = self.micros = 0
@@ -114,12 +115,12 @@ class _Sum:
 
     def interval(self) -> Interval:
         made = Interval(self.years * MONTHS_PER_YEAR + self.months, self.days, self.micros)
-        # An older dump may spell out the extremes, which were finite then.
+        # An older dump may spell out the extreme values, which were finite when it was written.
         return made if made.months in INFINITE_MONTHS and made.infinity else checked(*made)
 
 
 def checked(months: int, days: int, micros: int) -> Interval:
-    """The finite interval, or 22008 when a field is out of range."""
+    """Build a finite interval. Raises: 22008 if a field is out of range."""
     made = Interval(months, days, micros)
     if months not in INT32 or days not in INT32 or micros not in INT64 or (months in INFINITE_MONTHS and made.infinity):
         raise QueryError("interval out of range", "22008")
@@ -127,16 +128,17 @@ def checked(months: int, days: int, micros: int) -> Interval:
 
 
 def infinite_interval(sign: float) -> Interval:
-    """The infinity with the sign of a number. Raises: 22008 for zero and NaN, because no interval is NaN."""
+    """Return the infinite interval with a number's sign. Raises: 22008 for zero and NaN, as intervals have no NaN."""
     if sign == 0 or math.isnan(sign):
         raise QueryError("interval out of range", "22008")
     return INTERVAL_INFINITY if sign > 0 else INTERVAL_MINUS_INFINITY
 
 
 def parse_interval(text: str, fields: int = FULL_RANGE, *, one_sign: bool = False) -> Interval:
-    """Reads an interval; `fields` is the range of its typmod, which says what a bare number counts.
+    """Parse an interval. `fields` is the field mask of its typmod, which determines the unit of a bare number.
 
-    `one_sign`: a sign at the beginning is every field's, unless another has one too (IntervalStyle sql_standard).
+    With `one_sign` (IntervalStyle sql_standard), a leading sign applies to every field, unless another field has its
+    own sign.
     """
     try:
         try:
@@ -168,7 +170,7 @@ def _rightmost_unit(fields: int) -> str:
 
 
 def _decode(tokens: list[Token], fields: int, *, negative: bool) -> _Sum:
-    """Fields from right to left, so that a unit is met before its number. `negative`: each of them is."""
+    """Decode tokens from right to left, so that a unit is seen before its number. `negative` negates all fields."""
     total = _Sum()
     seen: frozenset[str] = frozenset()
     unit = ""
@@ -206,7 +208,7 @@ def _decode(tokens: list[Token], fields: int, *, negative: bool) -> _Sum:
 
 
 def _clock_micros(kind: FieldKind, text: str, fields: int) -> int | None:
-    """Microseconds of hh:mm[:ss]; None when a signed field turns out not to be a time."""
+    """Convert hh:mm[:ss] to microseconds. Returns None if a signed field is not a time after all."""
     signed = kind is FieldKind.ZONE
     try:
         hour, minute, second, micros = decode_clock_time(
@@ -224,7 +226,7 @@ _NUMBER = re.compile(r"([+-]?\d*)(.*)", re.DOTALL | re.ASCII)
 
 
 def _add_number(total: _Sum, text: str, unit: str, *, negative: bool) -> tuple[frozenset[str], str]:
-    """Adds a number of `unit`s; answers the fields it fills and the unit of the next field to the left."""
+    """Add a number of `unit`s. Returns the fields that it sets, and the unit of the next field to the left."""
     match = _NUMBER.fullmatch(text)
     assert match is not None, "every token matches"
     digits, rest = match.groups()
@@ -283,7 +285,7 @@ class _IsoReader:
         self.at = 1
 
     def number(self) -> tuple[int, float, int]:
-        """Whole part, fraction, and how many digits the whole part has."""
+        """Read a number, and return its whole part, its fraction and the digit count of the whole part."""
         match = _ISO_NUMBER.match(self.text, self.at)
         if match is None:
             raise bad_format()
@@ -301,7 +303,7 @@ class _IsoReader:
         return char
 
     def expect(self, allowed: str) -> str:
-        """Consumes one of `allowed` or the end of the text (answered as "")."""
+        """Read one of the `allowed` characters, or return "" at the end of the text."""
         char = self.text[self.at : self.at + 1]
         if char and char not in allowed:
             raise bad_format()
@@ -311,7 +313,7 @@ class _IsoReader:
 
 
 def _decode_iso(text: str) -> _Sum:
-    """Designators (P1Y2M3DT4H) and the alternative format (P0001-02-03T04:05:06)."""
+    """Parse the ISO 8601 designator format (P1Y2M3DT4H) or alternative format (P0001-02-03T04:05:06)."""
     if len(text) < 2 or text[0] != "P":
         raise bad_format()
     reader, total = _IsoReader(text), _Sum()
@@ -404,7 +406,7 @@ def _iso_time_field(
 
 
 def truncated(value: int, divisor: int) -> int:
-    """Division toward zero, as C divides."""
+    """Integer division that truncates toward zero, as in C."""
     return value // divisor if value >= 0 else -(-value // divisor)
 
 
@@ -431,7 +433,7 @@ def format_interval(value: Interval) -> str:
 
 
 def apply_interval_typmod(typmod: int, value: Interval) -> Interval:
-    """Cuts an interval to the fields of its typmod and rounds its seconds."""
+    """Truncate an interval to the fields of its typmod, and round its seconds."""
     if typmod < 0 or value.infinity:
         return value
     months, days, micros = value
@@ -492,5 +494,5 @@ def interval_typmod_out(typmod: int) -> str:
 
 
 def interval_total(value: Interval) -> int:
-    """Microseconds with months of 30 days and days of 24 hours: the order of intervals."""
+    """The sort key of an interval: its length in microseconds, with 30-day months and 24-hour days."""
     return (value.months * DAYS_PER_MONTH + value.days) * USECS_PER_DAY + value.micros

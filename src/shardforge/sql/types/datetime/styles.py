@@ -1,4 +1,4 @@
-"""Dates and timestamps as text in the DateStyles SQL, Postgres and German; `datetime.text` writes ISO.
+"""Formats dates and timestamps in the DateStyles SQL, Postgres and German. `datetime.text` handles ISO.
 
 Source: PostgreSQL 15, EncodeDateOnly and EncodeDateTime in src/backend/utils/adt/datetime.c.
 """
@@ -29,7 +29,7 @@ TimeText = Callable[[int], str]
 
 
 def date_text(style: str, order: str) -> Callable[[int], str]:
-    """Writes dates in a style, with day and month in the order that DateStyle says."""
+    """Return a date formatter for a style, with day and month in DateStyle's order."""
     day_first = order == "DMY" or style == "German"
     separator = _SEPARATORS[style]
 
@@ -44,12 +44,12 @@ def date_text(style: str, order: str) -> Callable[[int], str]:
 
 
 def _year(year: int, between: str = "") -> str:
-    """The year, with what stands before the era."""
+    """Format a year, inserting `between` before the era suffix."""
     return f"{year:04d}{between}" if year > 0 else f"{1 - year:04d}{between} BC"
 
 
 def timestamp_text(style: str, order: str, time_text: TimeText, zone: Zone | None) -> Callable[[int], str]:
-    """Writes timestamps in a style; those with time zone as seen in `zone`, with its abbreviation."""
+    """Return a timestamp formatter for a style. If `zone` is given, it shows local time and the abbreviation."""
     date = date_text(style, order)
 
     def write(micros: int) -> str:

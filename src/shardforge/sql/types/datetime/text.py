@@ -1,8 +1,10 @@
 """Text and binary forms of date, time, timetz, timestamp and timestamptz.
 
-Input is as lenient as PostgreSQL's, with a fast way for plain ISO text; `datetime.styles` writes other DateStyles. A
-`Settings` supplies the session's zone and date order; words like 'now' also need its optional `transaction_us`.
-Invariant: output(input(x)) reads back as the same value. Source: PostgreSQL 15, section 8.5 and appendix B.1.
+Input is as lenient as PostgreSQL's, with a fast path for plain ISO text. `datetime.styles` formats the non-ISO
+DateStyles. A `Settings` object supplies the session's zone and date order. Words such as 'now' also need its optional
+`transaction_us`.
+
+Invariant: output(input(x)) parses to the same value. Source: PostgreSQL 15, section 8.5 and appendix B.1.
 """
 
 from __future__ import annotations
@@ -102,24 +104,24 @@ _MICROSECONDS = 26
 
 
 def _fast_timestamp(text: str) -> tuple[int, int | None] | None:
-    """Local microseconds and seconds east for plain ISO text; None to leave it to the full parser."""
+    """Parse plain ISO text to local microseconds and seconds east. Returns None if the full parser is needed."""
     if (
         text[4:5] == "-"
         and text[7:8] == "-"
         and text[13:14] == ":"
         and text[16:17] == ":"
         and text[10] in " T"
-        and text[11:13] != "24"  # Python checks only the day after, so it would take the day 0 and the year 0
+        and text[11:13] != "24"  # Python validates only the next day, so it would accept day 0 and year 0
         and text.isascii()
     ):
-        # As servers and dumps write it, and Python reads it; it reads other forms as well, hence the look at this one.
+        # This is the form that servers and dumps write. Python also parses other forms, so the shape is checked first.
         end = 19 if text[19:20] != "." else _MICROSECONDS
         zone = text[end:]
         if zone in _HOURS_EAST and (end == 19 or text[20:end].isdigit()):
             try:
                 moment = datetime.datetime.fromisoformat(text[:end])
             except ValueError:
-                pass  # not so plain, or not a time
+                pass  # not the plain form after all, or not a valid time
             else:
                 seconds = (moment.hour * 60 + moment.minute) * 60 + moment.second
                 micros = seconds * USECS_PER_SECOND + moment.microsecond
@@ -170,7 +172,7 @@ def _special_timestamp(word: str) -> int:
 
 
 def date_input(settings: Settings) -> Callable[[str], int]:
-    """Reads text as a date."""
+    """Return the parser for date."""
 
     def read(text: str) -> int:
         fast = _fast_date(text)
@@ -190,7 +192,7 @@ def date_input(settings: Settings) -> Callable[[str], int]:
 
 
 def timestamp_input(settings: Settings) -> Callable[[str], int]:
-    """Reads text as a timestamp without time zone; a zone in the text is ignored."""
+    """Return the parser for timestamp without time zone. A zone in the text is ignored."""
 
     def read(text: str) -> int:
         fast = _fast_timestamp(text)
@@ -205,7 +207,7 @@ def timestamp_input(settings: Settings) -> Callable[[str], int]:
 
 
 def timestamptz_input(settings: Settings) -> Callable[[str], int]:
-    """Reads text as a timestamp with time zone; without one in the text, the session's zone holds."""
+    """Return the parser for timestamptz. A text without a zone uses the session's zone."""
     zone = session_zone(settings.timezone)
 
     def read(text: str) -> int:
@@ -237,7 +239,7 @@ _ISO_TIME = re.compile(r"([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)
 
 
 def time_input(settings: Settings) -> Callable[[str], int]:
-    """Reads text as a time of day."""
+    """Return the parser for time."""
 
     def read(text: str) -> int:
         match = _ISO_TIME.fullmatch(text)
@@ -251,7 +253,7 @@ def time_input(settings: Settings) -> Callable[[str], int]:
 
 
 def timetz_input(settings: Settings) -> Callable[[str], TimeTz]:
-    """Reads text as a time with time zone; without one, the session's zone holds (today, if it matters)."""
+    """Return the parser for timetz. A text without a zone uses the session's, with today's offset by default."""
 
     def read(text: str) -> TimeTz:
         found = _decoded(text, "time with time zone", settings, decode_time)
@@ -326,7 +328,7 @@ def format_timetz(value: TimeTz) -> str:
 
 @lru_cache(maxsize=4096)
 def _date_and_era(days: int) -> tuple[str, str]:
-    """Most rows of a table share their day with others."""
+    """Format a date and its era suffix. Cached, because rows often share a date."""
     date, blank, era = format_date(days).partition(" ")
     return date, blank + era
 
@@ -338,7 +340,7 @@ def _format_moment(micros: int, zone_text: str, separator: str = " ") -> str:
 
 
 def format_timestamp(micros: int, separator: str = " ") -> str:
-    """A timestamp without time zone in ISO style; JSON wants the separator T."""
+    """Format a timestamp without time zone in ISO style. JSON uses the separator T."""
     if micros == TIMESTAMP_INFINITY:
         return "infinity"
     if micros == TIMESTAMP_MINUS_INFINITY:
@@ -347,7 +349,7 @@ def format_timestamp(micros: int, separator: str = " ") -> str:
 
 
 def format_timestamptz(micros: int, zone: Zone, separator: str = " ") -> str:
-    """A timestamp with time zone in ISO style, as seen in `zone`; JSON's zone always shows minutes."""
+    """Format a timestamptz in ISO style, in `zone`. With JSON's separator T, the offset always has minutes."""
     if micros == TIMESTAMP_INFINITY:
         return "infinity"
     if micros == TIMESTAMP_MINUS_INFINITY:
@@ -360,19 +362,19 @@ def format_timestamptz(micros: int, zone: Zone, separator: str = " ") -> str:
 
 
 def date_output(settings: Settings) -> Callable[[int], str]:
-    """Writes dates for a session."""
+    """Return the session's date formatter."""
     style, order = _style(settings)
     return format_date if style == "ISO" else date_text(style, order)
 
 
 def timestamp_output(settings: Settings) -> Callable[[int], str]:
-    """Writes timestamps for a session."""
+    """Return the session's timestamp formatter."""
     style, order = _style(settings)
     return format_timestamp if style == "ISO" else timestamp_text(style, order, format_time, None)
 
 
 def timestamptz_output(settings: Settings) -> Callable[[int], str]:
-    """Writes timestamps with time zone for a session."""
+    """Return the session's timestamptz formatter."""
     return _timestamptz_output(settings.timezone, settings.datestyle)
 
 
@@ -460,5 +462,5 @@ def send_timetz(value: TimeTz) -> bytes:
 
 
 def timetz_sort_key(value: TimeTz) -> tuple[int, int]:
-    """Orders timetz by the UTC moment, then by zone."""
+    """A sort key that orders timetz by UTC time, then by zone."""
     return value.micros + value.zone * USECS_PER_SECOND, value.zone

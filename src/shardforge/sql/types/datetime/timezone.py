@@ -1,8 +1,10 @@
-"""Time zones: names, POSIX specifications, abbreviations, and the offset of a moment in any of them.
+"""Time zones: resolves names, POSIX specifications and abbreviations, and computes their UTC offsets.
 
-Offsets are seconds EAST of UTC. Rules come from the bundled `tzdata` package rather than the host's files, so
-that every node of a cluster answers alike. Before the first and after the last known transition of years that
-`datetime` cannot express, a zone repeats as PostgreSQL's does: local mean time, and the 400-year cycle.
+Offsets are in seconds EAST of UTC. The rules come from the bundled `tzdata` package instead of the host's files, so
+that all nodes of a cluster return the same results. For years that `datetime` cannot represent, zones are extended as
+in PostgreSQL: local mean time applies before the first known transition, and the rules repeat in a 400-year cycle after
+the last.
+
 Source: PostgreSQL 15 appendix B.4 and B.5; RFC 8536 (TZif).
 """
 
@@ -31,25 +33,25 @@ _CYCLE = 146_097 * USECS_PER_DAY
 _CYCLE_START = days_of(2400, 1, 1) * USECS_PER_DAY
 _UNIX_SHIFT = 946_684_800
 _NAME_MAX = 1000
-"""PostgreSQL reads 255 characters of a zone's name."""
+"""Longer names are rejected. PostgreSQL reads 255 characters of a zone's name."""
 _MAX_POSIX_HOURS = 167
 
 
 class Zone(Protocol):
-    """A time zone, as the types use it. `micros` count from 2000-01-01."""
+    """The time zone interface that the types use. `micros` count from 2000-01-01."""
 
     name: str
     fixed_offset: int | None
-    """Seconds east, when the zone has but one offset."""
+    """The offset in seconds east, if the zone has only one."""
 
     def offset_at(self, micros: int) -> int:
-        """Seconds east of UTC at a UTC moment."""
+        """The offset in seconds east of UTC at a UTC timestamp."""
 
     def offset_of_local(self, micros: int) -> int:
-        """Seconds east at a local time; in a gap the offset before it, when ambiguous the one after."""
+        """The offset at a local time: the one before the transition in a gap, and the one after it if ambiguous."""
 
     def abbreviation_at(self, micros: int) -> str:
-        """The abbreviation in use at a UTC moment."""
+        """The abbreviation in use at a UTC timestamp."""
 
 
 class FixedZone:
@@ -75,7 +77,7 @@ class FixedZone:
 
 
 class NamedZone:
-    """A zone with rules."""
+    """A zone with transition rules."""
 
     def __init__(self, name: str, rules: zoneinfo.ZoneInfo) -> None:
         self.name = name
@@ -85,24 +87,24 @@ class NamedZone:
         self.fixed_offset: int | None = None if fixed is None else _seconds(fixed)
 
     def offset_at(self, micros: int) -> int:
-        """Seconds east of UTC at a UTC moment."""
+        """The offset in seconds east of UTC at a UTC timestamp."""
         moment = _datetime(micros, self._epoch)
         return _seconds(self._rules.utcoffset(self._rules.fromutc(moment)))
 
     def offset_of_local(self, micros: int) -> int:
-        """Seconds east at a local time; in a gap the offset before it, when ambiguous the one after."""
+        """The offset at a local time: the one before the transition in a gap, and the one after it if ambiguous."""
         moment = _datetime(micros)
         first = _seconds(self._rules.utcoffset(moment))
         second = _seconds(self._rules.utcoffset(moment.replace(fold=1)))
         return min(first, second)
 
     def abbreviation_at(self, micros: int) -> str:
-        """The abbreviation in use at a UTC moment."""
+        """The abbreviation in use at a UTC timestamp."""
         moment = _datetime(micros, self._epoch)
         return self._rules.fromutc(moment).tzname() or ""
 
     def saves_daylight_at(self, micros: int) -> bool:
-        """Whether daylight saving time is in force at a UTC moment."""
+        """Whether daylight saving time is in effect at a UTC timestamp."""
         return bool(self._rules.fromutc(_datetime(micros, self._epoch)).dst())
 
 
@@ -121,7 +123,7 @@ def _datetime(micros: int, epoch: datetime.datetime = _EPOCH) -> datetime.dateti
 
 @functools.lru_cache(maxsize=1)
 def zone_names() -> dict[str, str]:
-    """Every name of the database: lower case -> as spelt."""
+    """Map the lower-case form of every name in the tz database to its canonical spelling."""
     text = package_folder("tzdata").joinpath("zones").read_text("ascii")
     return {name.lower(): name for name in text.split()}
 
@@ -132,7 +134,7 @@ def _zone_file(name: str) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def find_zone(name: str) -> Zone | None:
-    """The zone of a full name (any case) or a POSIX specification such as `EST5EDT`; None when neither."""
+    """Resolve a full zone name (in any case) or a POSIX specification such as `EST5EDT`. None if it is neither."""
     if len(name) > _NAME_MAX:
         return None
     if name.upper() in ("UTC", "GMT"):
@@ -178,17 +180,18 @@ _NUMBER = re.compile(r"\s*[+-]?(\d++\.?\d*+|\.\d++)(e[+-]?\d+)?", re.IGNORECASE 
 
 @functools.lru_cache(maxsize=256)
 def session_zone(setting: str) -> Zone:
-    """The zone a TimeZone setting means: a bare number counts hours EAST, unlike a POSIX specification."""
+    """Resolve a TimeZone setting. A bare number means hours EAST, unlike in a POSIX specification."""
     name = timezone_setting(setting)
     zone = find_zone(name)
-    assert zone is not None, "timezone_setting answers only names that exist"
+    assert zone is not None, "timezone_setting returns only names that exist"
     return zone
 
 
 def timezone_setting(value: str) -> str:
-    """The text SHOW TimeZone answers after SET TimeZone = value: a name in any case, as the database spells it.
+    """Canonicalize a TimeZone value, as SHOW TimeZone reports it after SET.
 
-    A bare number is hours east; 22023 when there is no such zone.
+    A name in any case gets its tz database spelling, and a bare number means hours east. Raises: 22023 if there is no
+    such zone.
     """
     if _NUMBER.fullmatch(value):
         seconds = float(value) * 3600
@@ -202,7 +205,7 @@ def timezone_setting(value: str) -> str:
 
 
 def interval_zone_name(text: str, months: int, days: int, micros: int) -> str:
-    """The setting of SET TIME ZONE INTERVAL: an interval of hours, minutes and seconds east; `text` is as given."""
+    """Return the setting for SET TIME ZONE INTERVAL, whose interval is an offset east. `text` is for errors."""
     if months:
         raise _invalid(text, "Cannot specify months in time zone interval.")
     if days:
@@ -229,7 +232,7 @@ def fixed_zone_name(east: int) -> str:
 
 
 def require_zone(name: str) -> Zone:
-    """The zone of a full name or POSIX specification; 22023 in PostgreSQL's words when unknown."""
+    """Resolve a full zone name or POSIX specification. Raises: 22023 with PostgreSQL's message if it is unknown."""
     zone = find_zone(name)
     if zone is None:
         raise QueryError(f'time zone "{name}" not recognized', "22023")
@@ -237,7 +240,7 @@ def require_zone(name: str) -> Zone:
 
 
 def abbreviation_offset(abbreviation: str) -> int | Zone | None:
-    """Seconds east for a fixed abbreviation, the zone behind a changing one, None for no abbreviation."""
+    """Resolve an abbreviation: seconds east if it is fixed, its zone if it varies over time, None if unknown."""
     if len(abbreviation) > _NAME_MAX:
         return None
     fixed = FIXED.get(ascii_lower(abbreviation))
@@ -248,9 +251,10 @@ def abbreviation_offset(abbreviation: str) -> int | Zone | None:
 
 
 def dynamic_offset_of_local(abbreviation: str, zone: Zone, local: int) -> int:
-    """The offset a changing abbreviation has at a local time.
+    """Return the offset of a time-varying abbreviation at a local time.
 
-    The last meaning the zone gave the abbreviation up to then, else its first; else just the zone's offset.
+    This is the abbreviation's most recent meaning in the zone at that time, or else its first meaning. If the zone
+    never used it, the zone's own offset is returned.
     """
     plain = zone.offset_of_local(local)
     found = meaning_at(abbreviation, zone, local - plain * 1_000_000)
@@ -258,13 +262,13 @@ def dynamic_offset_of_local(abbreviation: str, zone: Zone, local: int) -> int:
 
 
 def meaning_at(abbreviation: str, zone: Zone, micros: int) -> int | None:
-    """Seconds east that `abbreviation` last meant in `zone` at or before a UTC moment, else first after."""
+    """Return the offset that `abbreviation` last had in `zone` at a UTC timestamp, or else its first offset."""
     found = _use_at(abbreviation, zone, micros)
     return None if found is None else found.offset
 
 
 def abbreviations_at(micros: int) -> Iterator[tuple[str, int, bool]]:
-    """(abbreviation, seconds east, daylight saving) of every abbreviation at a UTC moment, in alphabetical order."""
+    """Yield (abbreviation, seconds east, is DST) for every abbreviation at a UTC timestamp, alphabetically."""
     for abbreviation in sorted(FIXED.keys() | DYNAMIC.keys()):
         if abbreviation in FIXED:
             yield abbreviation.upper(), *FIXED[abbreviation]
@@ -282,7 +286,7 @@ class _Transition(NamedTuple):
     """A change of a zone's offset."""
 
     start: int
-    """The Unix second."""
+    """The time of the transition, in seconds since the Unix epoch."""
     offset: int
     is_dst: bool
     abbreviation: str

@@ -1,4 +1,4 @@
-"""Time zone abbreviations PostgreSQL accepts by default, with the zones or seconds east they stand for.
+"""The time zone abbreviations that PostgreSQL accepts by default, with their offsets or zones.
 
 Pure data. Source: the "Default" abbreviation set of PostgreSQL 15 (pg_timezone_abbrevs).
 """
@@ -155,7 +155,7 @@ FIXED: dict[str, tuple[int, bool]] = {
 }
 
 DYNAMIC: dict[str, str] = {
-    # abbreviation: the zone whose history gives its meaning
+    # abbreviation: the zone whose history determines its offset
     "amst": "Asia/Yerevan",
     "anast": "Asia/Anadyr",
     "anat": "Asia/Anadyr",

@@ -1,7 +1,7 @@
-"""Date/time text into typed fields, and the words that may stand in it.
+"""Splits date/time text into typed fields, and defines the keywords that it may contain.
 
-`tokenize` splits leniently by character class and leaves all meaning to datetime_decode and interval. Its
-fields are lower case. Source: PostgreSQL 15 appendix B.1 (date/time input interpretation) and B.3 (key words).
+`tokenize` splits leniently by character class and returns lower-case fields. `decode` and `interval_text` interpret
+them. Source: PostgreSQL 15 appendix B.1 (date/time input interpretation) and B.3 (key words).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from shardforge.scheduler.yielding import yield_point
 
 
 class Problem(enum.Enum):
-    """The reason why a date/time text is refused."""
+    """The reason why a date/time text is rejected."""
 
     BAD_FORMAT = 1
     FIELD_OVERFLOW = 2
@@ -23,7 +23,7 @@ class Problem(enum.Enum):
 
 
 class DateTimeError(Exception):
-    """Raised while decoding; `refusal` makes of it the error PostgreSQL reports."""
+    """Raised during decoding. `refusal` converts it to the error that PostgreSQL reports."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(problem.name)
@@ -31,17 +31,17 @@ class DateTimeError(Exception):
 
 
 def bad_format() -> DateTimeError:
-    """The text does not look like its type."""
+    """Build the error for text that is not in a valid format for its type."""
     return DateTimeError(Problem.BAD_FORMAT)
 
 
 def field_overflow() -> DateTimeError:
-    """A field is outside its range."""
+    """Build the error for a field that is out of range."""
     return DateTimeError(Problem.FIELD_OVERFLOW)
 
 
 def refusal(problem: Problem, text: str, type_name: str) -> QueryError:
-    """PostgreSQL's error for `text` offered as a `type_name`."""
+    """Build PostgreSQL's error for `text` as input of type `type_name`."""
     if problem is Problem.FIELD_OVERFLOW:
         return QueryError(f'date/time field value out of range: "{text}"', "22008")
     if problem is Problem.MONTH_DAY_OVERFLOW:
@@ -170,7 +170,7 @@ class _Scanner:
 
 
 def tokenize(text: str) -> list[Token]:
-    """The fields of date/time text, in order; raises DateTimeError for characters that cannot be there."""
+    """Split date/time text into fields. Raises DateTimeError for invalid characters."""
     scanner = _Scanner(text)
     tokens: list[Token] = []
     used = 0

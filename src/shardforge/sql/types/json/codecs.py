@@ -1,8 +1,9 @@
-"""json and jsonb: text and binary forms, and the canonical tree of jsonb.
+"""The text and binary forms of json and jsonb, and the construction of jsonb's canonical tree.
 
-json is validated and kept as typed. jsonb is a tree: object keys by length then bytes with the last duplicate
-kept, numbers as Decimal with their scale (1e5 is 100000, as numeric reads it), no \\u0000. Trees are built by
-`parse_tree` and written by `tree_text.format_tree`; a tree in a Jsonb is never changed.
+json is validated and stored verbatim. jsonb is a tree in which object keys are sorted by length and then by bytes, and
+the last duplicate key wins. Its numbers are Decimals that keep their scale (1e5 is 100000, as for numeric), and \\u0000
+is rejected. `parse_tree` builds trees and `tree_text.format_tree` formats them. A tree in a Jsonb is never modified.
+
 Source: PostgreSQL 15, section 8.14.
 """
 
@@ -39,7 +40,7 @@ _WIDE = Context(prec=_MAX_INTEGER_DIGITS + _MAX_SCALE)
 
 
 def json_number(text: str) -> Decimal:
-    """A JSON number as numeric reads it: the exponent is applied, the written scale kept, no minus zero."""
+    """Parse a JSON number as numeric does: apply the exponent, keep the written scale, and drop a zero's sign."""
     try:
         value = Decimal(text)
     except InvalidOperation:  # an exponent of more than 18 digits
@@ -62,7 +63,7 @@ def _refuse_constant(name: str) -> None:
 
 
 def ordered_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """An object in canonical order; of equal keys the last counts."""
+    """Build an object in canonical key order. If a key is duplicated, the last value wins."""
     if len(pairs) > MANY or type(pairs) is LongList:
         ordered = in_order(pairs, lambda pair: json_key_order(pair[0]))
         return object_of(LongList(deque(equal, 1)[0] for _, equal in groupby(ordered, itemgetter(0))))
@@ -94,7 +95,7 @@ _VALIDATION = json.JSONDecoder(
 
 
 def parse_tree(text: str) -> JsonTree:
-    """The canonical tree of JSON text."""
+    """Parse JSON text into a canonical tree."""
     if not has_odd_escape(text):
         try:
             tree: JsonTree = decoded(_TREES, text)
@@ -124,12 +125,12 @@ def tree_of(node: Node, text: str) -> JsonTree:
 
 
 def parse_jsonb(text: str) -> Jsonb:
-    """Reads jsonb."""
+    """Parse jsonb input."""
     return Jsonb(parse_tree(text))
 
 
 def parse_json(text: str) -> str:
-    """Reads json: checks the text and keeps it."""
+    """Validate json input, and return it unchanged."""
     try:
         decoded(_VALIDATION, text)
     except RecursionError:

@@ -1,6 +1,6 @@
-"""A jsonb value. One that comes from a stored row keeps its text, and is parsed only when its tree is needed. PURE.
+"""The jsonb value class. A value read from a stored row keeps its text and is parsed lazily. PURE.
 
-Invariant: every method answers the same from the text as from the tree.
+Invariant: every method returns the same result whether it works on the text or on the tree.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def plain_member(text: bytes, key: str) -> bytes | None:
-    """The twin of `stored_text.member` for the plain build."""
+    """The equivalent of `stored_text.member` for the plain (uncompiled) build."""
     try:
         found = _members(text).get(key)
     except msgspec.DecodeError as error:
@@ -34,20 +34,20 @@ def plain_member(text: bytes, key: str) -> bytes | None:
 
 @final
 class Jsonb:
-    """A jsonb value, made of a tree or else of its stored text."""
+    """A jsonb value, constructed from either a tree or its stored text."""
 
     __slots__ = ("_key", "_pattern", "_tree", "stored")
 
     def __init__(self, value: Any, stored: bytes = b"") -> None:
         self.stored = stored
-        """The text as rows have it; empty where the value was made of a tree."""
+        """The text as it is stored in rows. Empty if the value was constructed from a tree."""
         self._tree: Any = _UNPARSED if stored else value
         self._key: Any = None
         self._pattern: Pattern | None = None
 
     @property
     def value(self) -> JsonTree:
-        """The tree, whose objects hold their keys in `json_key_order`, each key once. It is never changed."""
+        """The tree, whose objects have unique keys in `json_key_order`. It is never modified."""
         if self._tree is _UNPARSED:
             try:
                 self._tree = json_tree(self.stored)
@@ -57,7 +57,7 @@ class Jsonb:
         return tree
 
     def forms(self) -> list[Any]:
-        """All that it holds in memory: its text, its tree and its sort key, as far as they have been made."""
+        """Return everything held in memory: the text, the tree and the sort key, if they have been computed."""
         return [self.stored, None if self._tree is _UNPARSED else self._tree, self._key]
 
     def is_object(self) -> bool:
@@ -65,11 +65,11 @@ class Jsonb:
         return self.stored[0] == 123 if self.stored else isinstance(self._tree, dict)
 
     def member(self, key: str) -> Jsonb | None:
-        """The value of a key; None if there is none, or this is no object."""
+        """Return the value of a key, or None if the key is missing or this is not an object."""
         if not self.is_object():
             return None
         if self._tree is not _UNPARSED:
-            found = self._tree.get(key, _MISSING)  # not typed as a dictionary, which a LongObject only seems to be
+            found = self._tree.get(key, _MISSING)  # not typed as dict, because a LongObject does not use dict's storage
             return None if found is _MISSING else Jsonb(found)
         if len(key) > len(self.stored):
             return None
@@ -80,12 +80,12 @@ class Jsonb:
         return None if text is None else Jsonb(None, text)
 
     def member_text(self, key: str) -> str | None:
-        """The value of a key, as `->>` gives it."""
+        """Return the value of a key as `->>` does."""
         found = self.member(key)
         return None if found is None else found.unquoted()
 
     def unquoted(self) -> str | None:
-        """The text that `->>` gives: a string without its quotes, and NULL for null."""
+        """Return the text that `->>` produces: a string without its quotes, and NULL for null."""
         stored = self.stored
         if stored and stored[0] == 34 and stored.find(b"\\") < 0:
             return stored[1:-1].decode()
@@ -95,7 +95,7 @@ class Jsonb:
         return tree if tree is None or isinstance(tree, str) else format_tree(tree)
 
     def contains_by_text(self, part: Jsonb) -> bool | None:
-        """Whether this stored value contains another one; None where only the trees tell."""
+        """Test containment using only the stored text. Returns None if the trees must be compared."""
         pattern = part._pattern
         if pattern is None:
             pattern = part._pattern = pattern_of(part.value)
@@ -109,7 +109,7 @@ class Jsonb:
             found = self.member(key)
             if found is None:
                 return False
-            if found.stored != text:  # 1 equals 1.0, and an array contains its parts
+            if found.stored != text:  # inconclusive: 1 equals 1.0, and an array contains its subsets
                 return None
         return True
 

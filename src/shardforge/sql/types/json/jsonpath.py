@@ -1,6 +1,7 @@
-"""The SQL/JSON path language: text to a tree of `PathNode`, and back to PostgreSQL's canonical text.
+"""Parses the SQL/JSON path language into a `PathNode` tree, and formats it as PostgreSQL's canonical text.
 
-Evaluation is in functions/jsonpath. Every construct of PostgreSQL 15 is read, and the methods of 17.
+Evaluation is in `functions.json`. The parser supports every construct of PostgreSQL 15, plus the methods added in 17.
+
 Source: PostgreSQL 15, section 9.16.2; SQL:2016 part 2, 9.39.
 """
 
@@ -24,14 +25,14 @@ from shardforge.sql.types.regex_parser import parse_regex
 from shardforge.sql.types.tokens import TokenPattern
 
 LAST_LEVEL = -1
-"""The upper level of `.**` that means all the way down."""
+"""The level `last` of `.**`, which means unlimited depth."""
 
 
 @dataclass(frozen=True, slots=True)
 class PathNode:
-    """A node: `kind` names it, `value` holds its constant, `parts` its operands.
+    """A syntax tree node. `kind` is its type, `value` is its constant, and `parts` are its operands.
 
-    A `path` has its base as first part and its accessors after it.
+    In a `path` node, the first part is the base and the remaining parts are accessors.
     """
 
     kind: str
@@ -41,16 +42,16 @@ class PathNode:
 
 @dataclass(frozen=True, slots=True)
 class JsonPath:
-    """A whole path: lax unless declared strict."""
+    """A complete path. It is lax unless declared strict."""
 
     root: PathNode
     lax: bool
     has_keyvalue: bool
     is_ascii: bool = False
-    """Whether only ASCII has letters for like_regex. The binder sets it for one use, so it is never stored."""
+    """Whether like_regex treats only ASCII characters as letters. The binder sets it per use; it is never stored."""
 
     def __str__(self) -> str:
-        """The text by which a path is stored."""
+        """The stored form of the path."""
         return format_path(self)
 
 
@@ -256,7 +257,7 @@ class _Parser:
             raise self.fail()
 
     def value(self, node: PathNode) -> PathNode:
-        """`node`, which must not be a predicate."""
+        """Check that `node` is not a predicate, and return it."""
         if node.kind in PREDICATES:
             raise self.fail()
         return node
@@ -498,7 +499,7 @@ def _number(text: str) -> Decimal:
 
 
 def parse_path(text: str) -> JsonPath:
-    """Reads a path; 42601 where its grammar fails."""
+    """Parse a path. Raises: 42601 for a syntax error."""
     if not any(piece.strip(BLANKS) for piece in sliced.slices(text, sliced.SMALL)):
         raise QueryError(f'invalid input syntax for type jsonpath: "{abridged(text)}"', "22P02")
     try:

@@ -1,11 +1,11 @@
-"""The arrays and objects of long documents, which do not keep the event loop (`turns`). PURE.
+"""Containers for large JSON arrays and objects that do not block the event loop (see `turns`). PURE.
 
-A container with many items, or with a long text, is a `LongList` or a `LongObject`. Code reads them as lists and
-dictionaries. They yield when it goes over them, and are freed little by little with all that is in them. So a part
-of a document, a changed copy and what a cancelled statement has half built need no care of their own.
+A container with many items, or one parsed from a long text, is a `LongList` or a `LongObject`. Code reads them like
+ordinary lists and dictionaries. They yield during iteration, and they and their contents are freed incrementally.
+Subtrees, modified copies and the partial results of a cancelled statement therefore need no special handling.
 
-    list_of(items)          list(items), or a LongList of many
-    like(tree, items)       the same for what is made of another container: that of a long one is long too
+    list_of(items)          list(items), or a LongList if there are many
+    like(tree, items)       a list derived from another container, which is long if that container is
     object_of(pairs)        dict(pairs) for a list of pairs in `json_key_order`, or a LongObject
 """
 
@@ -21,11 +21,11 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import ROWS, free_tree_later, yield_point
 
 MANY: Final = 1024
-"""A container with more items is long, unless a short text has it."""
+"""A container with more items than this is long, unless it was parsed from a short text."""
 
 
 def json_key_order(key: str) -> tuple[int, str]:
-    """The order of object keys in jsonb: by length in bytes, then bytewise, which is the order of their characters."""
+    """The sort key of jsonb object keys: by length in bytes, then bytewise, which equals code point order."""
     return len(key) if key.isascii() else len(sliced.encoded(key)), key
 
 
@@ -55,10 +55,11 @@ class LongList[T](list[T]):
 
 
 class LongObject(dict[str, Any]):
-    """An object that cannot be changed, with its keys in `json_key_order`.
+    """An immutable JSON object with its keys in `json_key_order`.
 
-    A dictionary moves all its keys in one call when it is full. So this one stays empty, and keys are found in a list
-    by bisection. It derives from `dict` so that one quick `isinstance` tells objects of any size from other values.
+    A dictionary rehashes all of its keys in one uninterruptible call when it grows. The underlying dict therefore stays
+    empty, and keys are found in a list by binary search. The class derives from `dict` so that a single fast
+    `isinstance` check recognizes objects of any size.
     """
 
     __slots__ = ("_keys", "_values")
@@ -68,7 +69,7 @@ class LongObject(dict[str, Any]):
         self._values = values
 
     def _place(self, key: str) -> tuple[int, bool]:
-        """Where a key belongs, and whether it is there."""
+        """Return the position at which a key belongs, and whether it is present."""
         at = bisect_left(self._keys, json_key_order(key), key=json_key_order)
         return at, at < len(self._keys) and self._keys[at] == key
 
@@ -91,7 +92,7 @@ class LongObject(dict[str, Any]):
         return self._values[at]
 
     def get(self, key: str, default: Any = None) -> Any:
-        """As a dictionary's."""
+        """Like `dict.get`."""
         at, found = self._place(key)
         return self._values[at] if found else default
 
@@ -108,7 +109,7 @@ class LongObject(dict[str, Any]):
         return zip(self._keys, self._values, strict=True)
 
     def with_member(self, key: str, value: Any) -> LongObject:
-        """A copy in which a key has this value."""
+        """Return a copy in which `key` has this value."""
         at, found = self._place(key)
         return LongObject(
             _long_spliced(self._keys, at, at + found, (key,)), _long_spliced(self._values, at, at + found, (value,))
@@ -132,26 +133,26 @@ def is_long(tree: object) -> bool:
 
 
 def list_of[T](items: Iterable[T]) -> list[T]:
-    """`list(items)`."""
+    """`list(items)`, or a `LongList` if there are many."""
     left = iter(items)
     first = list(islice(left, MANY + 1))
     return first if len(first) <= MANY else LongList(chain(first, left))
 
 
 def like[T](tree: object, items: Iterable[T]) -> list[T]:
-    """`list(items)`, for items that are made of those of a container."""
+    """`list(items)` for items derived from the container `tree`, or a `LongList` if that container is long."""
     return LongList(items) if is_long(tree) else list(items)
 
 
 def object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """`dict(pairs)`, for pairs in `json_key_order` that have each key once."""
+    """`dict(pairs)`, or a `LongObject` for a `LongList`. The keys must be unique and in `json_key_order`."""
     if type(pairs) is not LongList:
         return dict(pairs)
     return LongObject(LongList(map(itemgetter(0), pairs)), LongList(map(itemgetter(1), pairs)))
 
 
 def spliced[T](items: list[T], start: int, end: int, *new: T) -> list[T]:
-    """A copy with other items in the place of `items[start:end]`."""
+    """Return a copy with `items[start:end]` replaced by `new`."""
     if type(items) is LongList:
         return _long_spliced(items, start, end, new)
     return [*items[:start], *new, *items[end:]]

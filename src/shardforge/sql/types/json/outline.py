@@ -1,6 +1,6 @@
-"""Finds the positions of the top-level values of a JSON text, as `text.scan` does, but much faster.
+"""Finds the spans of the top-level values of a JSON text, like `text.scan` but much faster.
 
-What they hold themselves is passed over by Python's own parser. The text has to be valid, as that of the json type is.
+Nested content is skipped using Python's own parser. The text must be valid JSON, as a value of the json type always is.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ def _nothing(_: object) -> None:
 
 _SKIPPING: Final = json.JSONDecoder(parse_int=str, parse_float=str)
 _SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing)
-"""Slower, but it leaves little to free."""
+"""A slower decoder that discards values as it parses, so that little is left to free."""
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def has_odd_escape(text: str) -> bool:
-    """Whether the text has an escape that strings may not be able to hold."""
+    """Whether the text may have a NUL or surrogate escape, which an SQL string might not be able to hold."""
     return "\\" in text and any(text.find(escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
 
 
 def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
-    """The value at a place. Its `items` and `fields` have none of their own.
+    """Return the node for the value at `start`. Its `items` and `fields` are not expanded further.
 
-    Raises: if `strict`, what `scan` raises for escapes that text cannot hold, anywhere in the text.
+    Raises: if `strict`, the errors of `scan` for escapes that SQL text cannot hold, anywhere in the text.
     """
     if not start and has_odd_escape(text):
         return scan(text, strict=strict)
@@ -55,12 +55,15 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
 
 
 def member(text: str, key: str) -> str | None:
-    """The text of the last member with this key; None if there is none, or this is no object. Raises: as `outline`."""
+    """Return the text of the last member with this key, or None. Raises the same errors as `outline`.
+
+    It also returns None if the value is not an object.
+    """
     if len(text) <= sliced.STRETCH and text.startswith("{") and not has_odd_escape(text):
         try:
             raw = _members(text).get(key)
         except RecursionError, msgspec.DecodeError:
-            pass  # the outline decides what is an error, and has the words for it
+            pass  # let `outline` decide whether this is an error, and produce the message
         else:
             return None if raw is None else bytes(raw).decode()
     node = member_of(outline(text), key)

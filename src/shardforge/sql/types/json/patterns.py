@@ -1,4 +1,4 @@
-"""The right operand of `@>`, prepared for a search in the stored texts of many documents. PURE."""
+"""Precompiles the right operand of `@>` for matching against the stored text of many documents. PURE."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import Final, NamedTuple
 from shardforge.sql.types.json.trees import JsonTree
 
 _PARTS_MAX: Final = 16
-"""No more keys and values of a pattern are looked at."""
+"""The maximum number of a pattern's keys and values that are examined."""
 _TEXT_MAX: Final = 1000
 
 
 class Pattern(NamedTuple):
-    """The marks by which a text shows whether its document contains the pattern."""
+    """Cheap tests on a document's stored text that can show whether it contains the pattern."""
 
     needles: list[bytes]
-    """A document that contains the pattern has all of these in its text."""
+    """Substrings that must all occur in the text of a document that contains the pattern."""
     members: list[tuple[str, bytes]] | None
-    """The keys and stored texts of a pattern that is a small object of scalars. A document with these contains it."""
+    """For a small object of scalars, its keys and stored values. A document that has all of them contains it."""
 
 
 def pattern_of(tree: JsonTree) -> Pattern:
-    """The pattern of a tree."""
+    """Compile a tree into a `Pattern`."""
     needles: list[bytes] = []
     found: list[tuple[bytes, JsonTree]] = [(b"", tree)]
     for before, value in found:
@@ -32,7 +32,7 @@ def pattern_of(tree: JsonTree) -> Pattern:
             found += [(_name(key), item) for key, item in islice(value.items(), room)]
         elif isinstance(value, list):
             found += [(b"", item) for item in islice(value, room)]
-        # Equal numbers may be written differently.
+        # Numbers are not used as needles, because equal numbers may be written differently.
         needle = before + (_text(value) or b"") if value is None or isinstance(value, str | bool) else before
         if needle:
             needles.append(needle)

@@ -1,7 +1,7 @@
-"""The stored text of a jsonb value, read without parsing it. PURE.
+"""Reads the stored text of a jsonb value without parsing it. PURE.
 
-That text is JSON without blanks, its keys in jsonb's order, and its strings escaped as they are in output. The loops
-over single bytes are written for mypyc; `jsonb` has their twins for the plain build.
+The stored text is JSON without white space, with keys in jsonb order and strings escaped as in output. The byte loops
+here are written for mypyc. `jsonb` has the equivalents for the plain build.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _BACKSLASH: Final = 92
 
 
 def _end(text: bytes, at: i64) -> i64:
-    """Where the key or value ends that begins at `at`."""
+    """Return the end offset of the key or value that starts at `at`."""
     depth: i64 = 0
     size: i64 = len(text)
     while at < size:
@@ -58,7 +58,10 @@ def member(text: bytes, name: bytes) -> bytes | None:
 
 
 def write_output(out: BytesWriter, text: bytes, at: i64, end: i64) -> bool:
-    """Write a value as jsonb's output has it. False, amid writing: it has a number that is stored with an exponent."""
+    """Write a value in jsonb's output format.
+
+    Returns False, leaving partial output, if the value has a number that is stored with an exponent.
+    """
     quoted = False
     while at < end:
         byte = u8(text[at])
@@ -78,6 +81,6 @@ def write_output(out: BytesWriter, text: bytes, at: i64, end: i64) -> bool:
 
 
 def output(text: bytes) -> str | None:
-    """The same as a text; None for false."""
+    """Return the result of `write_output` as a string, or None if it fails."""
     out = BytesWriter()
     return out.getvalue().decode() if write_output(out, text, 0, len(text)) else None

@@ -1,7 +1,8 @@
-"""The JSON grammar over text: a scanner that keeps where each value stands, and PostgreSQL's words for errors.
+"""A JSON scanner that records the span of each value and reports errors with PostgreSQL's messages.
 
-The `json` type keeps its text as typed, so its operators answer slices of it; `scan` gives the spans. It is also
-the slow way that explains what the fast parser of `json` refused. Source: RFC 8259; PostgreSQL 15, section 8.14.
+The `json` type stores its text verbatim, so its operators return slices of it, using the spans from `scan`. The scanner
+is also the slow path that produces the error for input that Python's fast `json` parser rejected. Source: RFC 8259;
+PostgreSQL 15, section 8.14.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from shardforge.sql.types.json.windows import AT_ONCE
 
 
 def invalid(detail: str) -> QueryError:
-    """22P02 for text that is not JSON."""
+    """Build the error (22P02) for text that is not valid JSON."""
     return QueryError("invalid input syntax for type json", "22P02", detail=detail)
 
 
 def unsupported_escape() -> QueryError:
-    """22P05: a null character has no place in text."""
+    """Build the error (22P05) for a null character, which text cannot contain."""
     return QueryError(
         "unsupported Unicode escape sequence",
         "22P05",
@@ -34,9 +35,9 @@ def unsupported_escape() -> QueryError:
 
 @dataclass(slots=True, frozen=True)
 class Node:
-    """A value and where it stands: `kind` is object, array, string, number, boolean or null.
+    """A JSON value and its span in the text. `kind` is object, array, string, number, boolean or null.
 
-    `text` is a string's decoded value (with its lone surrogates, if the caller allowed them).
+    `text` is a string's decoded value, including any lone surrogates if the caller allowed them.
     """
 
     kind: str
@@ -48,7 +49,7 @@ class Node:
 
 
 def members_in(text: str) -> list[Any]:
-    """An empty list for the items or fields of a node. Any container of a long text may turn out to be long."""
+    """Return an empty list for a node's items or fields. In a long text, any container may turn out to be long."""
     return [] if len(text) <= AT_ONCE else LongList()
 
 
@@ -71,7 +72,7 @@ _SCALARS = {"true": "boolean", "false": "boolean", "null": "null"}
 
 
 class _Scanner:
-    """Scans a JSON text in one pass. `strict` also refuses escapes that text cannot hold, as jsonb must."""
+    """Scans a JSON text in one pass. `strict` also rejects escapes that text cannot hold, as jsonb requires."""
 
     def __init__(self, text: str, *, strict: bool) -> None:
         self.text = text
@@ -162,7 +163,7 @@ class _Scanner:
             found += _ESCAPES[escape]
 
     def unicode(self, at: int, high: str) -> tuple[str, str]:
-        """A \\uXXXX escape: the high surrogate left waiting, and the text to add."""
+        """Decode a \\uXXXX escape. Returns the pending high surrogate, if any, and the text to append."""
         if not _HEX4.match(self.text, at):
             if len(self.text) < at + 4 and re.fullmatch(r"[0-9a-fA-F]*", self.text[at:]):
                 raise self.bad_token(len(self.text))
@@ -247,7 +248,7 @@ class _Scanner:
 
 
 def too_deep() -> QueryError:
-    """54001: nesting beyond what can be processed."""
+    """Build the error (54001) for JSON that is nested too deeply to process."""
     return QueryError(
         "stack depth limit exceeded",
         "54001",
@@ -256,7 +257,7 @@ def too_deep() -> QueryError:
 
 
 def scan(text: str, *, strict: bool = False) -> Node:
-    """The value in `text` with its spans; 22P02 with PostgreSQL's detail when it is not JSON."""
+    """Scan `text` into a tree of spans. Raises: 22P02 with PostgreSQL's detail if it is not valid JSON."""
     try:
         scanner = _Scanner(text, strict=strict)
         root = scanner.node()

@@ -1,7 +1,7 @@
-"""The text of a jsonb tree. PURE.
+"""Formats a jsonb tree as text. PURE.
 
-This module is written for mypyc, which would take a `LongObject` for the empty dictionary that it derives from. So only
-exact dictionaries and lists are typed as such.
+This module is written for mypyc, which would treat a `LongObject` as the empty dictionary that it derives from. Only
+exact dictionaries and lists are therefore typed as such.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def format_tree(tree: Any) -> str:
 
 
 def _text(levels: int, tree: Any) -> str:
-    """`levels` are left: compiled functions do not count their depth."""
+    """Format a subtree. `levels` is the remaining depth, because compiled code has no recursion limit."""
     if isinstance(tree, str):
         return json_string(tree)
     if tree is None:

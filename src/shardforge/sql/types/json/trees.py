@@ -1,4 +1,4 @@
-"""The trees of jsonb values: their members, and their order. PURE.
+"""The tree type of jsonb values, with member iteration and ordering. PURE.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonb_util.c (compareJsonbContainers).
 """
@@ -20,12 +20,12 @@ _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 
 
 def members_of(tree: dict[str, JsonTree]) -> Iterable[tuple[str, JsonTree]]:
-    """`tree.items()`, yielding now and then."""
+    """`tree.items()`, with periodic yield points."""
     return tree.items() if len(tree) <= ROWS or is_long(tree) else each(list(tree.items()))
 
 
 def _key_parts(tree: JsonTree) -> Iterator[Any]:
-    """A flat key whose order is jsonb's: Object > Array > Boolean > Number > String > Null, sizes before contents."""
+    """Yield a flat key in jsonb order: Object > Array > Boolean > Number > String > Null, size before contents."""
     levels: list[Iterator[Any]] = [iter((tree,))]
     while levels:
         for value in levels[-1]:
@@ -52,5 +52,5 @@ def _key_parts(tree: JsonTree) -> Iterator[Any]:
 def order_key(tree: JsonTree) -> Sequence[Any]:
     """A hashable key in jsonb's order."""
     if isinstance(tree, list) and not tree:
-        return (-1,)  # a historic quirk of PostgreSQL: below null
+        return (-1,)  # a historical PostgreSQL quirk: the empty array sorts below null
     return frozen(_key_parts(tree))

@@ -1,7 +1,7 @@
-"""Reads long JSON texts one window at a time, because Python's parser never yields. PURE.
+"""Parses long JSON texts one window at a time, because Python's parser never yields. PURE.
 
-A value that fits a window is read by one call. Larger arrays, objects, strings and numbers are taken apart here.
-Their items, or the pairs that `object_pairs_hook` gets, are a `LongList`.
+A value that fits in a window is parsed by a single call. Larger arrays, objects, strings and numbers are parsed piece
+by piece here. Their items, or the pairs passed to `object_pairs_hook`, are collected in a `LongList`.
 """
 
 from __future__ import annotations
@@ -20,22 +20,25 @@ from shardforge.sql.types.long_numbers import shortened
 AT_ONCE: Final = 1 << 15
 """A text up to this length needs no windows."""
 WINDOW: Final = 1 << 12
-"""Characters that are read within a millisecond, whatever they are."""
+"""The window size. Any text of this many characters is parsed within a millisecond."""
 _MARGIN: Final = 3
-"""A number that ends so near the end of a window may go on behind it: `1e+`."""
+"""A number that ends within this distance of a window's end may continue past it, as in `1e+`."""
 _UNTRIED: Final = 64
-"""Brackets so soon after those of a value that was too long are not tried: each try would read a whole window."""
+"""After an oversized value, containers that start within this distance skip the single-call attempt.
+
+Each failed attempt would parse a whole window.
+"""
 
 SPACE: Final = re.compile(r"[ \t\n\r]*+")
 _IN_STRING: Final = re.compile(
     r'(?>(?:[^"\\]++|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....(?=.{6}|.{0,5}")|\\[^u])*)', re.DOTALL
 )
-"""Ends neither amid an escape nor between the halves of a surrogate pair."""
+"""Matches string content without ending inside an escape or between the halves of a surrogate pair."""
 _IN_NUMBER: Final = re.compile(r"[-+0-9.eE]*+")
 _NUMBER_BEGINS: Final = re.compile(r"-?(?:0(?![0-9])|[1-9])")
 
 Reader = Callable[[int], tuple[Any, int]]
-"""The value that begins at a place, and the place behind it. Raises: ValueError, RecursionError."""
+"""Parses the value at a position, and returns it with its end position. Raises: ValueError, RecursionError."""
 
 
 def reader(decoder: JSONDecoder, text: str) -> Reader:
@@ -49,7 +52,7 @@ def decoded(decoder: JSONDecoder, text: str) -> Any:
         return decoder.decode(text)
     value, end = _Windows(decoder, text).value(sliced.run_end(SPACE, text, 0))
     if sliced.run_end(SPACE, text, end) < len(text):
-        raise ValueError("the text goes on behind its value")
+        raise ValueError("extra data after the JSON value")
     return value
 
 
@@ -64,7 +67,7 @@ class _Windows:
         self._untried = range(0)
 
     def value(self, at: int) -> tuple[Any, int]:
-        """Read the value that begins at `at`, and return it with the position behind it."""
+        """Read the value that starts at `at`, and return it with its end position."""
         text = self._text
         first = text[at : at + 1]
         last = {"[": "]", "{": "}"}.get(first)
@@ -99,9 +102,10 @@ class _Windows:
         return members if last == "]" else self._of_pairs(members), at + 1
 
     def _members(self, at: int, first: str, last: str, ending: str) -> tuple[list[Any], int]:
-        """The next members by one call, and the place of the comma behind them; none if that place is guessed wrong.
+        """Parse the next batch of members in one call, and return them with the position of the following comma.
 
-        `ending`: how the member before them ended, with its comma.
+        That position is guessed from `ending`, the end of the previous member including its comma. If the guess is
+        wrong, no members are returned.
         """
         yield_point()
         window = self._text[at : at + WINDOW]
@@ -117,7 +121,7 @@ class _Windows:
         return some if first == "[" else pairs[-1], at + comma
 
     def _noting(self, pairs: list[list[Any]]) -> JSONDecoder:
-        """The decoder, which also notes the pairs of each object. The outermost one comes last."""
+        """Return a copy of the decoder that also appends each object's pairs to `pairs`, the outermost one last."""
         decoder = self._decoder
 
         def note(found: list[Any]) -> Any:
@@ -132,13 +136,13 @@ class _Windows:
         )
 
     def _behind(self, mark: str, at: int) -> int:
-        """The place behind a mark that must stand there, and its white space."""
+        """Require `mark` at `at`, and return the position after it and any following white space."""
         if not self._text.startswith(mark, at):
             raise ValueError(f"{mark} is missing")
         return sliced.run_end(SPACE, self._text, at + 1)
 
     def _whole(self, at: int) -> tuple[Any, int] | None:
-        """The value, if it is right and fits a window."""
+        """Parse the value at `at` in one call. Returns None if it is invalid or does not fit in a window."""
         found = self._in_window(at) if 0 <= at - self._start < len(self._window) else None
         if found is None and not (self._window and at == self._start):
             self._start, self._window = at, self._text[at : at + WINDOW]
@@ -159,7 +163,7 @@ class _Windows:
         while not self._text.startswith('"', at):
             run = _IN_STRING.match(self._text, at, at + WINDOW)
             if run is None or not run[0]:
-                raise ValueError("a string has no end")
+                raise ValueError("unterminated string")
             pieces.append(self._decoder.decode(f'"{run[0]}"'))
             at = run.end()
             yield_point()
@@ -170,5 +174,5 @@ class _Windows:
         number = self._text[at:end]
         point = number.find(".")
         if _NUMBER_BEGINS.match(number) is None or (point > 0 and not number[point + 1 : point + 2].isdigit()):
-            raise ValueError("SQL may take this for a number, JSON does not")
+            raise ValueError("not a valid JSON number")
         return self._decoder.decode(shortened(number)), end
