@@ -11,6 +11,12 @@ async def test_a_float_that_is_no_number_may_have_a_sign(session: Session) -> No
     assert await run(session, "SELECT '-nan'::float8::text, ' +NaN'::float4::text") == [("NaN", "NaN")]
 
 
+async def test_a_vector_takes_no_number_that_only_python_reads(session: Session) -> None:
+    await run(session, "CREATE EXTENSION vector")
+    for text in ("[1_0]", "[١]", "[\u00a01]"):
+        assert (await failure(session, f"SELECT '{text}'::vector")).sqlstate == "22P02"
+
+
 def test_the_depth_of_xml_is_limited_wherever_its_pieces_end() -> None:
     assert not problem_of("<a>" * 100_000 + "</a>" * 100_000, document=True)
     assert problem_of("<a>" * 100_001 + "</a>" * 100_001, document=True)

@@ -92,7 +92,7 @@ class VectorType:
         if not inside.startswith("["):
             raise malformed('Vector contents must start with "[".')
         end = inside.find("]")
-        if end < 0:
+        if end < 0 or "_" in inside[:end] or not inside[:end].isascii():  # float() would accept these
             raise malformed()
         if inside[end + 1 :]:
             raise malformed("Junk after closing right brace.")
