@@ -185,12 +185,12 @@ def test_a_scan_ranks_by_its_keys_and_its_advice_runs_as_pasted(cluster, page):
             client.execute(f"""SELECT concat(id, 'x') FROM archive."{MARKUP}" WHERE tag = 't' || 2 + 3""")
     log_in(page, cluster.nodes[1])
     page.locator("[name=minutes]").select_option(label="The last 5 minutes")
-    page.locator("[name=order]").select_option(label="Keys read for each row")
+    page.locator("[name=order]").select_option(label="Keys read per row")
     page.get_by_label("Filter").fill(f"{MARKUP} nothing")
     expect(page.locator("#statements .note")).to_have_text("No statement matches.")
     page.get_by_label("Filter").fill(f"{MARKUP} concat")
     scan = page.locator("#statements .row")
-    expect(scan).to_contain_text(re.compile(f"3 calls .* {ROWS:,} keys read for each row .* plans made: first 3"))
+    expect(scan).to_contain_text(re.compile(f"3 calls .* {ROWS:,} keys read per row .* plans made: first 3"))
     scan.get_by_role("button", name="Plan").click()
     advice = scan.locator(".advice code")
     expect(advice).to_have_text(f'CREATE INDEX ON archive."{MARKUP}" (tag); -- in database shardforge')
@@ -241,7 +241,7 @@ def test_a_single_reading_is_visible_in_either_colour_scheme(cluster, page):
     page.wait_for_function(PIXELS_OF_COLOUR, arg=["#chart-latency", LIGHT_BLUE])
     page.route("**/api/rates", lambda route: route.abort())
     expect(page.locator("#rates .data")).to_have_class(re.compile("old"))
-    expect(page.locator("#rates .warning")).to_contain_text("What is shown is from")
+    expect(page.locator("#rates .warning")).to_contain_text("The data shown is from")
     page.emulate_media(color_scheme="dark")
     page.wait_for_function(PIXELS_OF_COLOUR, arg=["#chart-latency", DARK_BLUE])
     photograph(page, "dark")
@@ -324,7 +324,9 @@ def test_the_load_and_the_events_of_a_dead_controller_stay(cluster, page):
     expect(card(page, number)).to_have_css("border-top-color", "rgb(198, 40, 40)")
     expect(page.locator("#health")).to_contain_text(f"node {number} does not answer")
     for view in ("rates", "statements", "sessions"):
-        expect(page.locator(f"#{view} .warning")).to_contain_text(f"Incomplete: there is no answer from node {number}")
+        expect(page.locator(f"#{view} .warning")).to_contain_text(
+            f"Incomplete: there is no response from node {number}"
+        )
     expect(page.locator("#events .row")).to_contain_text([f"node {number} does not answer", before[-1], before[0]])
     photograph(page, "dead-node")
     cluster.nodes[number].start()
@@ -341,7 +343,7 @@ def test_a_node_that_is_cut_off_shows_what_it_knows_and_what_it_lacks(cluster, n
     expect(card(page, 1).locator(".state")).to_have_text("unknown")
     expect(page.locator("#backups")).to_contain_text("The state of the backups is unknown")
     for view in ("rates", "statements", "sessions"):
-        expect(page.locator(f"#{view} .warning")).to_contain_text(re.compile("nodes 1, 2|What is shown is from"))
+        expect(page.locator(f"#{view} .warning")).to_contain_text(re.compile("nodes 1, 2|The data shown is from"))
     photograph(page, "partition")
     network.heal()
     expect(page.locator("#health")).to_have_class("healthy")

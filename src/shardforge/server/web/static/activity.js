@@ -1,4 +1,4 @@
-// The costliest statements with their plans, and the sessions.
+// Renders the costliest statements with their plans, and the sessions.
 
 import { ask } from "./api.js";
 import { $, counted, dateAndTime, duration, element, setText, showRows } from "./page.js";
@@ -6,7 +6,7 @@ import { $, counted, dateAndTime, duration, element, setText, showRows } from ".
 const SESSIONS_SHOWN = 200;
 const QUESTION_CHARACTERS_MAX = 300;
 
-// Plans are asked for one at a time: a browser opens only six connections, and the overview must not wait for one.
+// Plans are requested one at a time: a browser opens only six connections, and the overview must not wait for one.
 let lastPlan = Promise.resolve();
 
 export const selection = () => new URLSearchParams(new FormData($("#selection")));
@@ -14,13 +14,13 @@ export const selection = () => new URLSearchParams(new FormData($("#selection"))
 export function showStatements(statements) {
   const chosen = selection();
   const isNarrowed = chosen.get("words").trim() || chosen.get("minutes") !== "0";
-  const none = isNarrowed ? "No statement matches." : "No statement is counted that this role may see.";
+  const none = isNarrowed ? "No statement matches." : "There are no recorded statements that this role may see.";
   setText($("#statements .note"), statements.length ? countedSince(statements[0]) : none);
   showRows($("#statements .rows"), statements, (one) => JSON.stringify(one.identity), newStatement, (row, one) => {
     const [user, database] = one.identity;
     const mean = `${duration(one.mean_ms / 1000)} each`;
     const facts = [counted(one.calls, "call"), mean, counted(one.rows, "row")];
-    if (one.keys_per_row) facts.push(`${counted(Number(one.keys_per_row.toPrecision(3)), "key")} read for each row`);
+    if (one.keys_per_row) facts.push(`${counted(Number(one.keys_per_row.toPrecision(3)), "key")} read per row`);
     facts.push(`${user} in ${database}`);
     const planned = Object.entries(one.planned).map(([reason, times]) => `${reason} ${times}`);
     if (planned.length) facts.push(`plans made: ${planned.join(", ")}`);
@@ -34,7 +34,7 @@ export function showStatements(statements) {
 
 const countedSince = (one) => `A node that restarts loses its counts. They are complete since ${dateAndTime(one.counted_since_us / 1000)}.`;
 
-// An open plan is asked for again with each refresh, because an index or new statistics may have changed it.
+// An open plan is requested again on each refresh, because an index or new statistics may have changed it.
 async function showPlan(row, one) {
   if (row.isPlanning) return;
   row.isPlanning = true;
@@ -49,7 +49,7 @@ async function showPlan(row, one) {
     parts = [element("p", "bad", error.message)];
   }
   row.isPlanning = false;
-  // Text that is written again would lose the user's selection.
+  // Rewriting unchanged text would clear the user's selection.
   if ($(".plan", row).textContent !== parts.map((part) => part.textContent).join("")) $(".plan", row).replaceChildren(...parts);
 }
 
@@ -67,17 +67,17 @@ function newStatement(one) {
   return row;
 }
 
-// Locks last as long as their transaction, so its age counts, and not that of its last statement.
+// Locks are held until the transaction ends, so its age matters more than that of its last statement.
 const ageOf = (session) => session.transaction_seconds ?? session.seconds;
 
-// The order of lock waits: those who block and do not wait come first, and each waiter after all whom it waits for.
-// A session that takes part in no wait comes last.
+// Orders sessions by lock waits: root blockers come first, and each waiter follows all sessions that it waits for.
+// Sessions that are not involved in any wait come last.
 function depthsOf(sessions, awaited) {
   const blockers = new Map(sessions.map((one) => [one.pid, one.waits_for]));
   const depths = new Map();
   const depthOf = (pid) => {
     if (!depths.has(pid)) {
-      depths.set(pid, 0); // the nodes answer at different moments, so there may be a cycle
+      depths.set(pid, 0); // the nodes respond at different times, so there may be a cycle
       depths.set(pid, Math.max(-1, ...(blockers.get(pid) ?? []).map(depthOf)) + 1);
     }
     return depths.get(pid);
@@ -90,7 +90,7 @@ export function showSessions(sessions) {
   const busy = sessions.filter((one) => one.state !== "idle" || awaited.has(one.pid));
   const depths = depthsOf(sessions, awaited);
   busy.sort((one, other) => depths.get(one.pid) - depths.get(other.pid) || ageOf(other) - ageOf(one));
-  setText($("#sessions .note"), `${busy.length} at work, ${sessions.length - busy.length} idle${busy.length > SESSIONS_SHOWN ? `. The first ${SESSIONS_SHOWN} are shown.` : ""}`);
+  setText($("#sessions .note"), `${busy.length} busy, ${sessions.length - busy.length} idle${busy.length > SESSIONS_SHOWN ? `. The first ${SESSIONS_SHOWN} are shown.` : ""}`);
   showRows($("#sessions .rows"), busy.slice(0, SESSIONS_SHOWN), (one) => one.pid, newSession, (row, one) => {
     const waiters = sessions.filter((other) => other.waits_for.includes(one.pid)).map((other) => other.pid);
     const facts = [
@@ -107,7 +107,7 @@ export function showSessions(sessions) {
     setText($("code", row), one.text);
     setText($(".quiet", row), facts.filter(Boolean).join(" · "));
     setText($(".total", row), duration(ageOf(one)));
-    $(".total", row).title = "The age of its transaction";
+    $(".total", row).title = "Transaction age";
     setText($("button", row), one.state === "active" ? "Cancel" : "End session");
   });
 }
@@ -119,7 +119,7 @@ function newSession() {
   button.onclick = async () => {
     const { pid, began, state, user, database, text } = row.session;
     const terminate = state !== "active";
-    // Rows move under the pointer, so the question names the session that was hit.
+    // Rows can move under the pointer, so the confirmation names the session that was clicked.
     const question = terminate ? `End session ${pid}, and roll its transaction back?` : `Cancel the statement of session ${pid}?`;
     if (!confirm(`${question}\n\n${user} in ${database}: ${text.slice(0, QUESTION_CHARACTERS_MAX)}`)) return;
     try {

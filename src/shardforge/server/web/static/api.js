@@ -1,4 +1,4 @@
-// Requests to the node. The token stays in this tab, where no other site can reach it.
+// Sends requests to the node. The token is stored per tab, where no other site can read it.
 
 export const token = {
   get: () => sessionStorage.getItem("token"),
@@ -8,7 +8,7 @@ export const token = {
 
 export const ask = async (path, body) => (await askCluster(path, body)).answer;
 
-// The answer, and the nodes whose part it lacks. An error without a status means that the node did not answer.
+// Returns the response and the nodes whose data it lacks. An error without a status means that the node did not respond.
 export async function askCluster(path, body) {
   const request = { headers: { Authorization: `Bearer ${token.get()}` }, signal: AbortSignal.timeout(20000) };
   if (body !== undefined) {
@@ -21,7 +21,7 @@ export async function askCluster(path, body) {
     response = await fetch(`api/${path}`, request);
     answer = await response.json();
   } catch {
-    throw new Error("The node that serves this page does not answer.");
+    throw new Error("The node that serves this page is not responding.");
   }
   if (response.ok) return { answer, missing: response.headers.get("Missing-Nodes")?.match(/\d+/g) ?? [] };
   const sentence = `${answer.error[0].toUpperCase()}${answer.error.slice(1)}. ${answer.hint}`;

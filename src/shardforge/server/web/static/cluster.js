@@ -1,4 +1,4 @@
-// Health, the picture of nodes and shards, events and backups.
+// Renders the cluster's health, the map of nodes and shards, the events and the backups.
 
 import { $, ago, bytes, counted, dateAndTime, duration, element, setText, showRows } from "./page.js";
 
@@ -19,7 +19,7 @@ export function showOverview(status) {
   lastStatus = status;
   showHealth(status.health, status.summary);
   showRole(status);
-  setText($("#cluster"), `${status.cluster}, as node ${status.node} sees it`);
+  setText($("#cluster"), `${status.cluster}, as seen by node ${status.node}`);
   const held = status.nodes.some((node) => node.holds_version) ? ", held by cluster.hold_version" : "";
   setText($("#version"), `Cluster version ${status.cluster_version}${held}`);
   setText($("#user"), status.user);
@@ -29,7 +29,7 @@ export function showOverview(status) {
   showSchedule(status);
   showOtherPlaces(status);
   showMemory(status);
-  const alone = "Without a majority, this is only what this node knows.";
+  const alone = "Without a majority, only this node's own view is shown.";
   for (const section of ["#nodes", "#events"]) setText($(`${section} .warning`), status.read_only ? alone : "");
   showRows(
     $("#events .rows"),
@@ -42,22 +42,22 @@ export function showOverview(status) {
 
 function showMemory({ node, memory }) {
   const listed = (users) => Object.entries(users).filter(([, size]) => size).map(([user, size]) => `${user} ${bytes(size)}`).join(", ");
-  const parts = `Set aside, whether used or not: ${listed(memory.reserved)}. In use beside that: ${listed(memory.used) || "nothing"}.`;
+  const parts = `Reserved, whether used or not: ${listed(memory.reserved)}. Also in use: ${listed(memory.used) || "nothing"}.`;
   setText($("#memory"), `Node ${node} has a memory limit of ${bytes(memory.limit)}. ${parts}`);
 }
 
 function showRole({ role = "primary", standby }) {
-  const sentences = [role === "demoted" ? "This cluster is demoted, and takes no writes." : "This cluster is a standby, and takes no writes."];
+  const sentences = [role === "demoted" ? "This cluster is demoted, and accepts no writes." : "This cluster is a standby, and accepts no writes."];
   if (standby) {
-    const delay = standby.delay_seconds ? `, ${duration(standby.delay_seconds)} of it on purpose` : "";
+    const delay = standby.delay_seconds ? `, ${duration(standby.delay_seconds)} of which is the configured delay` : "";
     sentences.push(
       standby.place && `It follows ${standby.place}.`,
       standby.moment_us
         ? `It has the commits up to ${new Date(standby.moment_us / 1000).toISOString()}, and is ${duration(Math.max(1, standby.behind_seconds))} behind${delay}.`
-        : "It has applied no backup yet.",
-      standby.state === "comparing" && "It compares all rows with the backups.",
+        : "It has not applied a backup yet.",
+      standby.state === "comparing" && "It is comparing all rows with the backups.",
       standby.promoting && "It is being promoted.",
-      standby.failing && `It fails: ${standby.error ?? "a superuser sees why"}.`,
+      standby.failing && `It is failing: ${standby.error ?? "only superusers can see the error"}.`,
     );
   }
   $("#role").hidden = role === "primary";
@@ -86,20 +86,20 @@ function showNode(card, node, status) {
   const failing = (node.jobs ?? []).filter((job) => job.failing);
   const short = node.disk === "low" || node.disk === "full";
   card.className = `node ${node.alive && !node.excluded ? node.state : status.read_only && !node.excluded ? "unknown" : "down"}${short || (status.read_only && node.alive) || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;
-  const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
-  setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : status.read_only ? "unknown" : "does not answer");
+  const role = node.state === "draining" ? "leaving" : node.serving ? "controller" : node.observer ? "observer" : "up";
+  setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : status.read_only ? "unknown" : "not responding");
   const facts = [
     node.address,
     node.version && `release ${node.version}`,
     node.locality,
     node.sickness,
-    ...failing.map((job) => `the job "${job.name}" keeps failing: ${job.error ?? "a superuser sees why"}`),
+    ...failing.map((job) => `the job "${job.name}" keeps failing: ${job.error ?? "only superusers can see the error"}`),
     node.machine !== node.id && `a process of node ${node.machine}`,
     node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,
-    node.alive && node.clock_wrong && `wrong clock, by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,
+    node.alive && node.clock_wrong && `clock is off by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,
   ];
   setText($(".facts", card), facts.filter(Boolean).join(" · "));
-  // Without a majority, nothing is known of the other nodes' replicas.
+  // Without a majority, the state of the other nodes' replicas is unknown.
   const shards = status.read_only && !node.alive ? [] : status.shards.filter((shard) => roleOf(shard, node)).sort((one, other) => one.id - other.id);
   const byNumber = status.shards.length > NUMBERED_SHARDS_MAX ? "" : ", by number";
   setText($(".caption", card), shards.length ? `${counted(shards.length, "shard")}${byNumber}:` : "");
@@ -110,7 +110,7 @@ function showNode(card, node, status) {
     (shard) => element("span", "", String(shard.id)),
     (tile, shard) => {
       tile.className = `tile ${roleOf(shard, node)}`;
-      tile.title = `Shard ${shard.id}: ${bytes(shard.bytes)}, ${shard.load} requests a second`;
+      tile.title = `Shard ${shard.id}: ${bytes(shard.bytes)}, ${shard.load} requests per second`;
     },
   );
 }
@@ -124,7 +124,7 @@ function showChanges(status) {
       const words = {
         broken: `on node ${node.id} is ${shard.problems[node.id]}`,
         arriving: `is being copied to node ${node.id}`,
-        leaving: `moves away from node ${node.id}`,
+        leaving: `is moving away from node ${node.id}`,
       }[roleOf(shard, node)];
       if (words) changes.push(`Shard ${shard.id} ${words}`);
     }
@@ -133,18 +133,18 @@ function showChanges(status) {
   showRows($("#nodes .changes"), changes, (change) => change, (change) => element("li", "", change), () => {});
 }
 
-// The destination that is in force comes first. The cluster knows other ones only by their ids.
+// The current destination is shown first. The cluster knows the others only by their ids.
 function showSchedule({ backups, now_us }) {
   const lines = [];
   if (!backups) lines.push(["bad", "The state of the backups is unknown, because no controller reports it."]);
-  else if (backups.state === "off") lines.push(["", "Not scheduled. ALTER SYSTEM SET backup.destination starts them."]);
+  else if (backups.state === "off") lines.push(["", "Not scheduled. Use ALTER SYSTEM SET backup.destination to start backups."]);
   else if (backups.state === "standby" || backups.state === "demoted") lines.push(["quiet", "This cluster schedules no backups until it is promoted."]);
   else {
     const error = backups.last_error;
-    lines.push(["destination", `Every ${duration(backups.every_seconds)} to ${backups.destination ?? "a destination that superusers see"}`]);
+    lines.push(["destination", `Every ${duration(backups.every_seconds)} to ${backups.destination ?? "a destination that only superusers can see"}`]);
     lines.push(["", backups.last_backup ? `Last backup ${duration(Math.max(1, backups.age_seconds))} ago` : "No backup has finished there yet"]);
     if (backups.failing_since) lines.push(["bad", `Failing since ${dateAndTime(backups.failing_since)}`]);
-    if (backups.failing_chores.length) lines.push(["bad", `Failing beside the backups: ${backups.failing_chores.join(", ")}`]);
+    if (backups.failing_chores.length) lines.push(["bad", `Failing background tasks: ${backups.failing_chores.join(", ")}`]);
     for (const span of backups.moments.slice(-SPANS_SHOWN)) {
       lines.push(["quiet", `Can be restored: ${dateAndTime(span.from)}${span.from === span.to ? "" : ` to ${dateAndTime(span.to)}`}`]);
     }
@@ -157,15 +157,15 @@ function showSchedule({ backups, now_us }) {
 
 function factsOf(place, nowUs) {
   const facts = [
-    place.running && `${counted(place.running, "backup")} under way`,
-    place.full_us && `last full one ${ago(place.full_us, nowUs)}`,
-    place.continuous && "every change is kept",
+    place.running && `${counted(place.running, "backup")} in progress`,
+    place.full_us && `last full backup ${ago(place.full_us, nowUs)}`,
+    place.continuous && "every change is retained",
   ];
   return facts.filter(Boolean);
 }
 
 function showOtherPlaces({ backups, now_us }) {
-  // Without a controller, or with one of release 0.6.0, the current place is unknown.
+  // Without a controller, or with one of release 0.6.0, the current destination is unknown.
   const others = backups?.place === undefined ? [] : places.filter((place) => place.place !== backups.place);
   $("#backups .others").hidden = others.length === 0;
   showRows($("#backups .rows"), others, (place) => place.place, () => element("div", "row quiet"), (row, place) => {

@@ -1,4 +1,4 @@
-// The login, the loops that keep each part of the page up to date, and the marks on what is not.
+// Handles the login, polls each part of the page, and marks the parts whose data is stale.
 
 import { selection, showSessions, showStatements } from "./activity.js";
 import { ask, askCluster, token } from "./api.js";
@@ -6,23 +6,23 @@ import { showRates } from "./charts.js";
 import { lastStatus, showBackups, showHealth, showOverview } from "./cluster.js";
 import { $, setText, timeOfDay } from "./page.js";
 
-// Each view has a loop of its own, so that none waits for another. Its data is old once the next is overdue.
-// A view that asks all nodes waits for a silent one, so it has more patience than the overview.
+// Each view has its own polling loop, so that none waits for another. Its data is stale once a refresh is overdue.
+// A view that queries all nodes has to wait for an unresponsive one, so it has a longer timeout than the overview.
 const VIEWS = {
   overview: { show: showOverview, everyMs: 1000, patienceMs: 3000 },
   sessions: { show: showSessions, everyMs: 1000, patienceMs: 6000, lacks: "sessions" },
   statements: { show: showStatements, everyMs: 4000, patienceMs: 6000, lacks: "statements" },
-  rates: { show: showRates, everyMs: 5000, patienceMs: 6000, lacks: "newest readings" },
+  rates: { show: showRates, everyMs: 5000, patienceMs: 6000, lacks: "newest samples" },
   backups: { show: showBackups, everyMs: 5000, patienceMs: 6000 },
 };
 const WATCH_MS = 250;
 const TYPING_MS = 250;
 
 function leave(reason) {
-  if (!token.get()) return; // the first refusal has the reason, because it makes the node forget the token
+  if (!token.get()) return; // only the first refusal has the real reason, because the node then revokes the token
   token.forget();
   sessionStorage.setItem("ended", reason);
-  location.reload(); // nothing that one role saw stays for the next
+  location.reload(); // clears everything that this role saw before the next login
 }
 
 const pathOf = (name) => (name === "statements" ? `${name}?${selection()}` : name);
@@ -31,7 +31,7 @@ async function refresh(name) {
   const [view, path] = [VIEWS[name], pathOf(name)];
   try {
     const { answer, missing } = await askCluster(path);
-    if (path !== pathOf(name)) return; // the user has chosen something else meanwhile
+    if (path !== pathOf(name)) return; // the user has changed the selection in the meantime
     view.show(answer);
     Object.assign(view, { missing, error: null, shownAt: Date.now() });
   } catch (error) {
@@ -50,12 +50,12 @@ async function keepUp(name) {
   }
 }
 
-// Date.now() goes on while the computer sleeps, which performance.now() may not.
+// Date.now() keeps advancing while the computer sleeps, whereas performance.now() may not.
 const isOld = (view) => Boolean(view.error) || Date.now() - (view.shownAt ?? view.begunAt) > view.everyMs + view.patienceMs;
 
 function dataOf(view) {
   const skewUs = lastStatus ? lastStatus.now_us - VIEWS.overview.shownAt * 1000 : 0;
-  return view.shownAt ? `What is shown is from ${timeOfDay(view.shownAt * 1000 + skewUs)}.` : "";
+  return view.shownAt ? `The data shown is from ${timeOfDay(view.shownAt * 1000 + skewUs)}.` : "";
 }
 
 function markOldData() {
@@ -64,14 +64,14 @@ function markOldData() {
   $("#console").classList.toggle("old", isLost);
   if (isLost) {
     const node = lastStatus ? `Node ${lastStatus.node} at ${location.host}` : `The node at ${location.host}`;
-    const trouble = overview.error?.status ? `cannot report: ${overview.error.message}` : "does not answer.";
+    const trouble = overview.error?.status ? `cannot report its status: ${overview.error.message}` : "is not responding.";
     showHealth("unknown", `${node}, which serves this page, ${trouble} The cluster's health is unknown. ${dataOf(overview)}`);
   }
   for (const [name, view] of Object.entries(others)) {
     const isRefused = view.error?.status === 403 && !view.shownAt;
     const old = isOld(view) && !isRefused;
     $(`#${name} .data`).classList.toggle("old", old && !isLost);
-    const reason = view.error?.message ?? "The answer is overdue.";
+    const reason = view.error?.message ?? "The response is overdue.";
     setText($(`#${name} .warning`), isLost ? "" : old ? `${reason} ${dataOf(view)}` : lackOf(view));
   }
 }
@@ -79,7 +79,7 @@ function markOldData() {
 function lackOf({ missing = [], lacks }) {
   if (missing.length === 0) return "";
   const [nodes, their] = missing.length === 1 ? ["node", "its"] : ["nodes", "their"];
-  return `Incomplete: there is no answer from ${nodes} ${missing.join(", ")}, so ${their} ${lacks} are missing.`;
+  return `Incomplete: there is no response from ${nodes} ${missing.join(", ")}, so ${their} ${lacks} are missing.`;
 }
 
 function open() {

@@ -1,4 +1,4 @@
-// Helpers that build the page. Whatever they are given becomes text, never markup.
+// Helpers that build the page. Their input is always inserted as text, never as markup.
 
 export const $ = (selector, within = document) => within.querySelector(selector);
 
@@ -9,12 +9,12 @@ export function element(tag, className, ...children) {
   return made;
 }
 
-// Text that is written again would lose the user's selection.
+// Rewriting unchanged text would clear the user's selection.
 export function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
 
-// Shows a row for each item. A row outlives a refresh, so that no click is lost and an open plan stays open.
+// Shows a row for each item. Rows are reused across refreshes, so that no click is lost and an open plan stays open.
 export function showRows(list, items, keyOf, create, update) {
   const before = new Map([...list.children].map((row) => [row.dataset.key, row]));
   items.forEach((item, place) => {
@@ -35,7 +35,7 @@ export function duration(seconds) {
   return seconds < 172800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} days`;
 }
 
-// Times and ages go by the cluster's clock, which the browser's may differ from.
+// Times and ages use the cluster's clock, which may differ from the browser's.
 export const ago = (us, nowUs) => `${duration(Math.max(1, (nowUs - us) / 1e6))} ago`;
 export const timeOfDay = (us) => new Date(us / 1000).toLocaleTimeString("en-GB");
 export const dateAndTime = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
