@@ -1,11 +1,10 @@
-"""This package accepts the connections of clients and of other nodes.
+"""Accepts and serves the connections of clients and of other nodes.
 
-`Server` (`server.py`) listens on the node's one address. `listener.py` finds the protocol of each connection by its
-first byte: PostgreSQL (`pgwire`), gRPC (`grpc`) or another node (`peer`).
+`Server` (`server.py`) listens on the node's single address. `listener.py` detects each connection's protocol from its
+first byte: PostgreSQL (`pgwire`), gRPC (`grpc`) or node-to-node (`peer`). `Sessions` (`sessions.py`) is the layer below
+the client protocols. It chooses the database instance that a session runs on, and terminates sessions when this node
+stops serving.
 
-`Sessions` (`sessions.py`) stands below the protocols. It knows on which instance of the database a session runs, and
-ends sessions when this node ceases to serve.
-
-Invariants: both client protocols share one rule for who has to prove a password (`authentication.py`). Memory is
-reserved before it is used: in `lobby.py` before a login, and in `reservation.py` afterwards.
+Invariants: both client protocols use the same rules to decide who must authenticate (`authentication.py`). Memory is
+reserved before it is used: by `lobby.py` before a login, and by `reservation.py` afterwards.
 """

@@ -1,4 +1,4 @@
-"""The lines of the audit log that belong to no statement: logins, and the commands of operators."""
+"""Writes the audit log entries that do not belong to a statement: logins and operator commands."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from shardforge.sql.session.settings.parameters import usable
 from shardforge.sql.session.shared.audit_log import AuditLog, sqlstate_of
 
 NAME_MAX: Final = 200
-"""A client that has proved nothing must not fill the disk with the names that it gives."""
+"""Names are truncated to this length, so that an unauthenticated client cannot fill the disk with them."""
 _NEVER_REFUSED: Final = frozenset({"who", "status", "stop.may", "stop.check"})
-"""With these commands an operator finds a node whose audit log fails, and stops it."""
+"""These commands work even if the audit log fails, so that an operator can find that node and stop it."""
 
 
 class AccessAudit:
-    """Logs the logins and the operators' commands of one node. A login does not wait for its line."""
+    """Audits the logins and operator commands of one node. A login does not wait for its entry to be written."""
 
     def __init__(self, live: LiveConfig, clock: Clock, instances: Callable[[], list[Instance]]) -> None:
         self.log = AuditLog(lambda: live.now.monitoring.audit_required)
@@ -32,7 +32,7 @@ class AccessAudit:
         self._instances = instances
 
     def settings_of(self, user: str, database: str) -> dict[str, str]:
-        """The parameters of pgaudit with which a session would begin. The role and the database need not exist."""
+        """Return the pgaudit parameters that a session would start with. The role and the database need not exist."""
         catalog = self._catalog()
         if catalog is None:
             return self._under({})
@@ -42,14 +42,14 @@ class AccessAudit:
         return self._under({} if found is None else found.settings.get(0, {}))
 
     def log_login(self, session: Process, protocol: str) -> None:
-        """Log the beginning of a session, if it is audited."""
+        """Log the start of a session, if it is audited."""
         if session.settings.audit is not None:
             fields = {"database": session.database, "process": session.process_id, "protocol": protocol}
             proof = {"system_user": session.origin.system_user, "tls": session.origin.tls}
             self._write("LOGIN", "LOGIN", session.origin, session.user, {**fields, **proof, "outcome": "succeeded"})
 
     def log_refusal(self, error: DatabaseError, origin: Origin, user: str, database: str) -> None:
-        """Log a failed login, if its session would have been audited. An operator's command names no database."""
+        """Log a failed login if its session would have been audited. An operator command has no database."""
         if policy_of(self.settings_of(user, database)) if database else self._is_on_anywhere():
             fields = {"database": database[:NAME_MAX], "outcome": "failed", "sqlstate": error.sqlstate}
             self.log.append_anonymous(
@@ -64,7 +64,7 @@ class AccessAudit:
         details: Mapping[str, object],
         work: Callable[[], Awaitable[bytes]],
     ) -> bytes:
-        """Carry out an operator's command, between a line for its start and one for its end. Raises: 53000."""
+        """Run an operator command, and log its start and its end. Raises 53000."""
 
         def write(**outcome: str) -> None:
             self._write("OPERATION", command[:NAME_MAX], origin, user, {"details": details, **outcome})
@@ -83,14 +83,17 @@ class AccessAudit:
             if was_on:
                 write(outcome="failed", sqlstate=sqlstate_of(error))
             raise
-        if was_on or self._is_on_anywhere():  # a restore may have brought the settings
+        if was_on or self._is_on_anywhere():  # a restore may have enabled auditing
             write(outcome="succeeded")
         return answer
 
     async def refused_operation(
         self, command: str, origin: Origin, details: Mapping[str, object], refuse: Callable[[], Awaitable[bytes]]
     ) -> bytes:
-        """Log the refusal of a command without credentials, within the quota of failed logins. `refuse` raises it."""
+        """Log the refusal of a command that has no credentials, within the quota for failed logins.
+
+        `refuse` raises the refusal.
+        """
         try:
             return await refuse()
         except DatabaseError as error:
@@ -101,7 +104,7 @@ class AccessAudit:
             raise
 
     def _is_on_anywhere(self) -> bool:
-        """Whether any database or role is audited. A backup has the rows of all."""
+        """Whether any database or role is audited. A backup contains the rows of all databases."""
         catalog = self._catalog()
         stored: list[Mapping[str, str]] = []
         if catalog is not None:
@@ -113,7 +116,7 @@ class AccessAudit:
         return next((instance.catalog.of_roles() for instance in self._instances()), None)
 
     def _under(self, own: Mapping[str, str]) -> dict[str, str]:
-        """The parameters of ALTER SYSTEM, under those of a role or database."""
+        """Return the ALTER SYSTEM parameters, overridden by those of a role or database."""
         values = dict(DEFAULTS)
         for stored in (self._live.altered, own):
             values |= usable({name: value for name, value in stored.items() if name in DEFAULTS})

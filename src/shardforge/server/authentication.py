@@ -1,10 +1,10 @@
-"""Who may log in, and with which proof. All protocols go by this.
+"""Decides who may log in and how they must authenticate. All protocols use this module.
 
-A password that is given as it is, by Basic or the console, is checked against the role's SCRAM verifier on a thread,
-and once for each password: what was right is remembered as a keyed digest.
+A cleartext password, from Basic credentials or the console, is checked against the role's SCRAM verifier on a thread. A
+correct password is cached as a keyed digest, so it is hashed only once.
 
-A *private* node runs inside a program, which gives it a random secret. It trusts no address, whatever the rules say,
-and accepts the secret in place of any role's password.
+A *private* node is embedded in a program, which gives it a random secret. It trusts no address, regardless of the
+rules, and accepts the secret as the password of any role.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from shardforge.sql.session.process import Origin
 SUPERUSER: Final = "shardforge"
 REMEMBERED_MAX: Final = 1000
 WAIT_SECONDS_MAX: Final = 5.0
-"""The longest wait for a verdict. It is well below the connect timeouts of drivers."""
+"""The longest time that a login attempt is throttled. It is well below the connect timeouts of drivers."""
 DERIVATIONS_MAX: Final = 2
-"""The threads that may hash passwords at a time. The shards need the others."""
+"""The maximum number of threads that hash passwords concurrently. The shards need the other threads."""
 _SLEEP_SECONDS_MIN: Final = 0.001
 
 log = logging.getLogger("shardforge.login")
 
 
 class Attempt(NamedTuple):
-    """A client that wants to log in."""
+    """A login attempt."""
 
     origin: Origin
     user: str
@@ -54,7 +54,7 @@ class Attempt(NamedTuple):
 
 
 def origin_of(transport: asyncio.BaseTransport, *, tls: bool) -> Origin | None:
-    """Where a connection comes from; None when it has gone."""
+    """Return the origin of a connection, or None if it is already closed."""
     peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
     if not isinstance(peer, tuple):
         return None
@@ -68,12 +68,12 @@ def origin_of(transport: asyncio.BaseTransport, *, tls: bool) -> Origin | None:
 
 
 def failed(user: str) -> NetworkError:
-    """The one answer to every kind of wrong password, unknown role included."""
+    """Return the error for a wrong password. An unknown role gets the same error."""
     return NetworkError(f'password authentication failed for user "{user}"', "28P01")
 
 
 def check_tls(security: SecurityConfig, origin: Origin, hint: str) -> None:
-    """Refuse whoever came in the clear where TLS is required. Raises NetworkError 28000."""
+    """Raise NetworkError 28000 if TLS is required and the connection does not use it."""
     if security.tls_required and not origin.tls:
         raise NetworkError("connection requires TLS", "28000", hint=hint)
 
@@ -85,7 +85,7 @@ def _rule_of(security: SecurityConfig, catalog: CatalogStore, attempt: Attempt) 
 
 
 def _method(rule: Rule | None, attempt: Attempt) -> str:
-    """The method of the rule that decides. Raises NetworkError 28000 if it refuses the login with any password."""
+    """Return the matching rule's method. Raises NetworkError 28000 if the login is refused with any password."""
     origin, user, database = attempt
     if rule is None or rule.method == REJECT:
         encryption = "SSL encryption" if origin.tls else "no encryption"
@@ -100,7 +100,7 @@ def _method(rule: Rule | None, attempt: Attempt) -> str:
 
 
 def system_user(instance: Instance, attempt: Attempt) -> str | None:
-    """SQL's SYSTEM_USER after a login that has succeeded."""
+    """Return SQL's SYSTEM_USER for a successful login."""
     origin, user, _ = attempt
     rule = _rule_of(instance.config.security, instance.catalog, attempt)
     identities = {PASSWORD: f"{PASSWORD}:{user}", CERTIFICATE: f"{CERTIFICATE}:CN={origin.certified}"}
@@ -108,35 +108,35 @@ def system_user(instance: Instance, attempt: Attempt) -> str | None:
 
 
 class Logins:
-    """The logins of one node."""
+    """Authenticates the logins of one node."""
 
     def __init__(self, errors: StatementLog, audit: AccessAudit, clock: Clock, secret: str = "") -> None:
         """`secret` makes the node private."""
         self.is_private = bool(secret)
         self._secret = secret
         self._secret_verifiers: dict[Verifier | None, Verifier] = {}
-        """The secret's verifier, by the role's own one, whose salt it shares."""
+        """The secret's verifier for each role verifier. The two share a salt."""
         self._errors = errors
         self._audit = audit
         self._clock = clock
         self._failures = FailedLogins()
         self._key = secrets.token_bytes(32)
         self._right: dict[Verifier, bytes] = {}
-        """A digest of the password that was right, by verifier."""
+        """A digest of the correct password, keyed by verifier."""
         self._proven: dict[tuple[str, int, str], bool] = {}
-        """The host, port and role of the connections whose last password was right."""
+        """The host, port and role of each connection whose last password was correct."""
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
-        """Whether a client must prove a password.
+        """Whether a client must authenticate with a password.
 
-        Raises NetworkError 28000 if the rules refuse it in any case, and ConsensusError 57P03 if they are unknown.
+        Raises NetworkError 28000 if the rules refuse it outright, and ConsensusError 57P03 if the rules cannot be read.
         """
         if instance.is_stale:  # this node may not have been a member since the last ALTER SYSTEM
             await read_settings(instance)
         if lacks_rules(instance):
             raise ConsensusError(
-                "this node cannot read its login and audit rules, because the settings of ALTER SYSTEM are damaged",
+                "this node cannot read its login and audit rules, because the settings of ALTER SYSTEM are corrupt",
                 hint="Connect to another node, or start this one with cluster.alter_system = false.",
             )
         return self._asks(_rule_of(instance.config.security, instance.catalog, attempt), attempt)
@@ -146,9 +146,9 @@ class Logins:
         return method == PASSWORD or (method == TRUST and self.is_private)
 
     def trusts(self, security: SecurityConfig, origin: Origin, superuser: Role | None) -> bool:
-        """Whether a client would be the superuser without a password. This needs no majority.
+        """Whether a client would be admitted as the superuser without a password. This needs no quorum.
 
-        `superuser` None: the node has not read the role yet, so it may have a password.
+        `superuser` is None if the node has not read the role yet, in which case it may have a password.
         """
         protected = superuser is None or superuser.verifier is not None or not superuser.login
         rule = rule_for(
@@ -164,7 +164,7 @@ class Logins:
         return self.is_private and hmac.compare_digest((password or "").encode(), self._secret.encode())
 
     async def verifiers(self, instance: Instance, role: Role | None) -> tuple[Verifier, ...]:
-        """The verifiers of the passwords that a role accepts now. They share a salt, so one exchange tests them all."""
+        """Return the verifiers of the passwords that a role accepts. They share a salt, so one exchange tests all."""
         own = usable_verifier(role, instance.clock.wall_us())
         found = () if own is None else (own,)
         if not self.is_private:
@@ -173,21 +173,27 @@ class Logins:
             salt, iterations = (own.salt, own.iterations) if own else (secrets.token_bytes(SALT_BYTES), ITERATIONS)
             async with self._derivations:
                 made = await instance.blocking.run(partial(derive, self._secret, salt, iterations))
-            self._secret_verifiers.setdefault(own, made)  # another login may have been faster
+            self._secret_verifiers.setdefault(own, made)  # a concurrent login may have been first
         return (*found, self._secret_verifiers[own])
 
     async def check_secret(self, attempt: Attempt, password: str, ticket: Ticket) -> None:
-        """Raises NetworkError 28P01 unless this is the node's secret. Nobody can guess that, so it never waits."""
+        """Raise NetworkError 28P01 unless this is the node's secret.
+
+        It is unguessable, so a match is never throttled.
+        """
         if not self.is_secret(password):
             await self.judged(attempt, partial(_require, False, attempt.user), ticket)
 
     async def judged[T](self, attempt: Attempt, judge: Callable[[], T], ticket: Ticket = NO_TICKET) -> T:
-        """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
+        """Run `judge`, which raises 28P01 for a wrong proof, after a delay if there have been recent failures.
 
-        A right proof waits too, or a guesser could give up on every attempt that is not answered at once. No attempt is
-        refused for the failures of others: one that has had no turn after `WAIT_SECONDS_MAX` is judged anyway.
-        So is one whose place in the lobby is needed: newcomers wait in its queue instead. The budgets of their
-        connections bound the waiting attempts. A guesser would fill any other bound to lift the throttle.
+        A correct proof is delayed too. Otherwise an attacker could abandon every attempt that is not answered
+        immediately.
+
+        No attempt is refused because of the failures of others: after `WAIT_SECONDS_MAX` it is judged anyway. So is an
+        attempt whose slot in the lobby is needed, since new connections then wait in the lobby's queue instead. The
+        number of waiting attempts is bounded only by the memory budgets of their connections, because an attacker could
+        exhaust any other bound to lift the throttle.
         """
         who = attempt.origin.host, attempt.user
         with ticket.delayed():
@@ -210,7 +216,7 @@ class Logins:
     async def by_password(
         self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking, ticket: Ticket
     ) -> Role:
-        """The role of a client that gives its password as it is. Raises NetworkError."""
+        """Authenticate a client that sends a cleartext password, and return its role. Raises NetworkError."""
         role = instance.catalog.role_named(attempt.user)
         try:
             if await self.needs_password(instance, attempt) and not self.is_secret(password):
@@ -227,7 +233,7 @@ class Logins:
     async def _check_password(
         self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking, ticket: Ticket
     ) -> None:
-        """Basic sends the password with each call, so a connection whose last one was right need not wait again."""
+        """Basic sends the password with every call, so a connection that last sent the right one is not throttled."""
         connection = attempt.origin.host, attempt.origin.port, attempt.user
         was_proven = self._proven.pop(connection, False)
         right = password is not None and await self._is_right(verifier, password, blocking, ticket)
@@ -242,7 +248,7 @@ class Logins:
         if self._was_right(verifier, digest):
             return True
         async with ticket.hashing(), self._derivations:
-            if self._was_right(verifier, digest):  # another call has proved it meanwhile
+            if self._was_right(verifier, digest):  # a concurrent call has verified it
                 return True
             matches = await blocking.run(partial(_matches, verifier, password))
         if not matches or verifier is None:
@@ -256,7 +262,7 @@ class Logins:
         return verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest)
 
     def refused(self, error: DatabaseError, attempt: Attempt | None) -> None:
-        """Count and write down a login that has failed."""
+        """Count and log a failed login."""
         self._errors.telemetry.logins_failed_total += error.sqlstate.startswith("28")
         self._errors.error(error, attempt)
         if attempt is not None:
@@ -267,14 +273,14 @@ class Logins:
 
 
 def log_login(attempt: Attempt) -> None:
-    """Write a login down, as log_connections asks."""
+    """Log a login, for log_connections."""
     origin, user, database = attempt
     fields = {"client": origin.host, "port": origin.port, "user": user, "database": database, "tls": origin.tls}
     log.info("connection authorized: %r to %r from %s", user, database, origin.host, extra={"fields": fields})
 
 
 def log_logout(attempt: Attempt, seconds: float) -> None:
-    """Write the end of a connection down, as log_disconnections asks."""
+    """Log the end of a connection, for log_disconnections."""
     origin, user, database = attempt
     fields = {"client": origin.host, "port": origin.port, "user": user, "database": database, "seconds": seconds}
     log.info("disconnection: %r from %r after %.3f s", user, database, seconds, extra={"fields": fields})
@@ -286,7 +292,7 @@ def _require(right: bool, user: str) -> None:
 
 
 def _matches(verifier: Verifier | None, password: str) -> bool:
-    """Whether a password has that verifier; takes as long when there is none."""
+    """Whether a password matches the verifier. Takes the same time if there is no verifier."""
     if verifier is None:
         derive(password, secrets.token_bytes(SALT_BYTES), ITERATIONS)
         return False

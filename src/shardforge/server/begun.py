@@ -1,4 +1,7 @@
-"""A coroutine run at once up to its first wait, which most never reach; whoever needs its end awaits the rest."""
+"""Runs a coroutine eagerly up to its first suspension, which most coroutines never reach.
+
+If it does suspend, a flow (`pgwire/flow.py`) awaits the rest of it.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +10,18 @@ from typing import Any
 
 
 class _Park:
-    """The value that a flow yields to wait for `resume` rather than for a future."""
+    """The value that a flow yields to wait for `resume` instead of for a future."""
 
     def __await__(self) -> Generator[_Park]:
         yield self
 
 
 PARK = _Park()
-"""`await PARK` returns when somebody calls `Flow.resume`."""
+"""`await PARK` suspends until `Flow.resume` is called."""
 
 
 class Begun(Generator[Any, None, Any]):
-    """A coroutine run at once up to its first wait. One that has not `ended` must be awaited by a flow."""
+    """A coroutine that has run eagerly up to its first suspension. Unless it has `ended`, a flow must await it."""
 
     __slots__ = ("_coroutine", "_error", "_waits_for", "ended", "result")
 
@@ -41,16 +44,19 @@ class Begun(Generator[Any, None, Any]):
         return self
 
     def __next__(self) -> Any:
-        """The same as for any generator, compiled."""
+        """Equivalent to `send(None)`, as for any generator, but compiled."""
         return self.send(None)
 
     def send(self, _: None) -> Any:
-        """Yield what it waits for first, then go on. The flow that awaits it has just been resumed: no PARK."""
+        """Yield the future that the coroutine is waiting for, and resume the coroutine on later calls.
+
+        A pending PARK is not yielded, because the awaiting flow has just been resumed.
+        """
         if self._error is not None:
             raise self._error
         waits_for, self._waits_for = self._waits_for, PARK
         return self._coroutine.send(None) if waits_for is PARK else waits_for
 
     def throw(self, *error: Any) -> Any:
-        """An exception where it waits."""
+        """Raise an exception in the coroutine at its suspension point."""
         return self._coroutine.throw(*error)

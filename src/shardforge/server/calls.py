@@ -1,4 +1,4 @@
-"""Calls: requests that each seem to have a session of their own, and commit their own work."""
+"""Tracks *calls*: requests that each appear to have their own session, and that commit their own work."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from shardforge.sql.session.session import Session
 
 
 class Call:
-    """The current task, working for `session` from now until it is settled what comes of it, and gone at `end`."""
+    """Registers the current task as the client of `session`, until `end`. It can be interrupted until `settle`."""
 
     def __init__(self, sessions: Sessions, session: Session) -> None:
         task = asyncio.current_task()
         assert task is not None, "made by a task"
         self.session = session
         self.reason: DatabaseError | None = None
-        """Why the work was cancelled; None: because its caller has gone."""
+        """The reason why the work was cancelled. None if it was cancelled because the caller disconnected."""
         self._task = task
         self._settled = False
         self._sessions = sessions
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when nothing is left of the work."""
+        """Resolved when the work has been fully cleaned up."""
         sessions.clients[session] = self
 
     def interrupt(self, reason: DatabaseError) -> None:
-        """Cancel the work; it fails with `reason`. Nothing happens once it is settled."""
+        """Cancel the work, which then fails with `reason`. Has no effect after `settle`."""
         if self.reason is None and not self._settled:
             self.reason = reason
             self._task.cancel()
@@ -35,22 +35,25 @@ class Call:
 
     @property
     def is_running(self) -> bool:
-        """Whether the event loop runs its task at this moment."""
+        """Whether the event loop is currently running this call's task."""
         return asyncio.current_task(self._task.get_loop()) is self._task
 
     def settle(self) -> None:
-        """The work has an outcome, which nothing changes any more."""
+        """Mark the outcome as final, so that interruptions are ignored."""
         self._settled = True
 
     def end(self) -> None:
-        """Nothing of the work is left."""
+        """Unregister the call after its work has been cleaned up."""
         self._sessions.clients.pop(self.session, None)
         if not self.closed.done():
             self.closed.set_result(None)
 
 
 def reported_error(session: Session, error: DatabaseError) -> DatabaseError:
-    """The error for the client of a failed call: 40003 if it would invite a retry of work that may be committed."""
+    """Return the error to report for a failed call.
+
+    An error that would invite a retry becomes 40003 if some of the work may have been committed.
+    """
     says_rolled_back = error.sqlstate[:2] == "40" and error.sqlstate not in ("40002", "40003")
     if not session.has_committed or not (error.is_retryable or says_rolled_back):
         return error

@@ -1,8 +1,11 @@
-"""How long the verdict on a password waits after wrong ones from the same address. PURE: the caller passes the time.
+"""Computes the throttling delay for logins after wrong passwords from the same address.
 
-Each failure for a role doubles the pause between it and the next verdict for that role. Many failures for any roles
-slow the whole address, except for roles that have logged in from it: behind a proxy, all clients have one address.
-For the same reason a success clears no failures, or a busy application would lift the throttle for a guesser.
+Each failure for a role doubles the delay before the next attempt for that role is judged. Many failures across roles
+slow down the whole address, except for roles that have logged in from it, because behind a proxy all clients share one
+address. For the same reason, a success does not clear the failures. Otherwise a busy application would lift the
+throttle for an attacker.
+
+PURE: the caller passes in the time.
 """
 
 from __future__ import annotations
@@ -27,26 +30,26 @@ _CLEAN: Final = _Record()
 
 
 class FailedLogins:
-    """The recent outcomes, by address and role, and by address alone."""
+    """The recent login outcomes, by address and role, and by address alone."""
 
     def __init__(self) -> None:
         self._records: dict[tuple[str, str | None], _Record] = {}
 
     def pause(self, host: str, user: str, now: float) -> float:
-        """The seconds until the next verdict may be given."""
+        """Return the number of seconds until the next attempt may be judged."""
         own = self._records.get((host, user[:_NAME_MAX]), _CLEAN)
         shared = _CLEAN if own.has_logged_in else self._records.get((host, None), _CLEAN)
         return max(_free_at(own, 0), _free_at(shared, FREE_FOR_AN_ADDRESS), now) - now
 
     def fail(self, host: str, user: str, now: float) -> None:
-        """A proof was wrong."""
+        """Record a failed attempt."""
         for key in ((host, user[:_NAME_MAX]), (host, None)):
             before = self._records.get(key, _CLEAN)
             recent = 0 if now - before.failed_at > FORGIVEN_SECONDS else before.failures
             self._keep(key, before._replace(failures=recent + 1, failed_at=now))
 
     def succeed(self, host: str, user: str) -> None:
-        """A proof was right."""
+        """Record a successful attempt."""
         key = host, user[:_NAME_MAX]
         self._keep(key, self._records.get(key, _CLEAN)._replace(has_logged_in=True))
 

@@ -1,8 +1,8 @@
-"""Which sessions a node answers by follower reads, at closed timestamps.
+"""Decides which sessions a node serves with follower reads, at closed timestamps.
 
-Whoever writes must not be refused (25006) because of a default. So a session that asks for `bounded` or `eventual`
-itself is answered, unless it says that it writes; where only the role's or the cluster's default is such a level, it
-must also be known to read only, by its own word or its role's.
+A session that writes must never be refused (25006) because of a default. So a session that itself requests `bounded` or
+`eventual` gets follower reads unless it declares that it writes. If that level is only the default of the role or the
+cluster, the session or its role must also declare it read-only.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ READ_ONLY = "default_transaction_read_only"
 
 
 def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -> str:
-    """The level at which a follower may answer a session; "strong": it may not.
+    """Return the consistency level at which a follower may serve a session, or "strong" if none may.
 
-    `given` are the settings that the session begins with, `role` those of its role, and `cluster` is
+    `given` are the session's start-up settings, `role` are those of its role, and `cluster` is
     replication.consistency_level.
     """
     own = {name.lower(): value for name, value in given.items()}
@@ -36,7 +36,7 @@ def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -
         reads_only = (writes or _kept(role, READ_ONLY)) == "on"
         return (_kept(role, LEVEL) or cluster) if reads_only else "strong"
     except QueryError:
-        return "strong"  # the login says what is wrong
+        return "strong"  # the login reports the error
 
 
 def _kept(settings: Mapping[str, str], name: str) -> str | None:
@@ -45,7 +45,7 @@ def _kept(settings: Mapping[str, str], name: str) -> str | None:
 
 
 async def follower_of(sessions: Sessions, user: str, database: str, given: Mapping[str, str]) -> Instance | None:
-    """The instance for a session of follower reads; None: the session reads strongly."""
+    """Return the instance for a session with follower reads, or None if the session needs strong reads."""
     stale_reads = sessions.stale_reads
     if stale_reads is None or not stale_reads.follows:
         return None
@@ -61,7 +61,7 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
     role = instance.catalog.role_named(user)
     found = instance.catalog.database_named(database)
     if role is None or found is None:
-        return None  # it may be there by now
+        return None  # it may have been created since
     if level_for(given, session_defaults(found, role), cluster) != level:
         return None
     return instance

@@ -1,4 +1,4 @@
-"""Values to wire bytes and back, in the text (0) and binary (1) formats, by type. PURE."""
+"""Encodes and decodes values by type in the wire protocol's text (0) and binary (1) formats. PURE."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ Encoder = Callable[[Any], bytes]
 _INTEGERS = {20, 21, 23, 26}
 _TEXTS = {25, 1043, 19, 705, 1042, 114}
 _DIGITS = {21: 4, 23: 9, 20: 18}
-"""The number of decimal digits that surely make a value of the type."""
+"""The number of decimal digits that always fits into the type."""
 _SIZES = {21: 2, 23: 4, 20: 8}
 _MINUS: Final = 45
 _ZERO: Final = 48
 _BOOL = 16
 _BYTEA = 17
 LARGE_BYTES: Final = 1 << 20
-"""Copying so much takes a part of a millisecond. The code yields after each larger value."""
+"""Copying this many bytes takes a fraction of a millisecond. The code yields after each larger value."""
 REMEMBERED_MAX = 200
-"""The most shapes of parameters, and of rows, that are remembered for a session."""
+"""The maximum number of parameter shapes, and of row shapes, that are cached per session."""
 
 
 def _bool_text(value: bool) -> bytes:  # a value of the type
@@ -53,11 +53,11 @@ def bytea_text(value: bytes) -> bytes:
 
 
 IN_PIECES: dict[Encoder, tuple[bytes, Encoder]] = {str.encode: (b"", str.encode), bytea_text: (b"\\x", hexlify)}
-"""Encoders whose bytes for a large value are those of its pieces, one after the other, behind some that come first."""
+"""The encoders that can encode a large value piece by piece. Each maps to a prefix and the encoder for a piece."""
 
 
 def encoder(type_oid: int, form: int, settings: TypeSettings) -> Encoder:
-    """The function from a value of the type to its bytes."""
+    """Return the function that encodes values of a type in a format."""
     if form == 1:
         return send_function(type_oid, settings)
     if type_oid in _INTEGERS:
@@ -75,7 +75,7 @@ def encoder(type_oid: int, form: int, settings: TypeSettings) -> Encoder:
 
 @final
 class Decoder:
-    """Reads the parameters of one type and format. Integers are the commonest, and are read here without a call."""
+    """Decodes the parameters of one type and format. Integers are the most common, and are decoded inline."""
 
     def __init__(self, type_oid: int, form: int, settings: Settings) -> None:
         self._digits: i64 = 0 if form else _DIGITS.get(type_oid, 0)
@@ -86,7 +86,7 @@ class Decoder:
         self._input: Callable[[str], Any] | None = None if form else input_function(type_oid, settings)
 
     def value(self, raw: bytes) -> object:
-        """Raises QueryError for bytes that are no value of the type."""
+        """Decode one value. Raises QueryError if the bytes are not a valid value of the type."""
         size: i64 = len(raw)
         if size == self._size:
             if size == 8:
@@ -102,7 +102,7 @@ class Decoder:
 
 
 def _number(raw: bytes, at: i64) -> i64:
-    """The number that the bytes from a place on spell; -1 unless they are all digits."""
+    """Parse the decimal digits from offset `at` on. Returns -1 if any byte is not a digit."""
     number: i64 = 0
     while at < len(raw):
         digit: i64 = raw[at] - _ZERO
@@ -114,16 +114,16 @@ def _number(raw: bytes, at: i64) -> i64:
 
 
 class ParameterDecoder:
-    """How one session's parameters are read, remembered until a setting that it depends on changes."""
+    """Caches one session's parameter decoders until a setting that they depend on changes."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._version = -1
         self._decoders: dict[tuple[tuple[int, ...], tuple[int, ...]], list[Decoder]] = {}
-        """The decoders, by the types of parameters and the formats given for them."""
+        """The decoders, keyed by the parameter types and formats."""
 
     def decoders(self, types: tuple[int, ...], formats: tuple[int, ...]) -> list[Decoder]:
-        """The decoders of parameters of these types in these formats, one for each."""
+        """Return one decoder for each parameter with these types and formats."""
         if self._settings.meaning_version != self._version:
             self._version = self._settings.meaning_version
             self._decoders.clear()
@@ -139,7 +139,7 @@ class ParameterDecoder:
 
 
 def decoded(values: list[bytes | None], decoders: list[Decoder]) -> list[Any]:
-    """Parameter values from their bytes, of which there are as many as decoders. Raises: 22P03, and what those do."""
+    """Decode parameter values, one per decoder. Raises 22P03, or a decoder's own error."""
     found: list[Any] = []
     try:
         for place, raw in enumerate(values):
@@ -152,7 +152,7 @@ def decoded(values: list[bytes | None], decoders: list[Decoder]) -> list[Any]:
 
 
 def expand(formats: Sequence[int], count: int, what: str) -> Sequence[int]:
-    """The format of each of `count` values: none given is all text, one given is for all."""
+    """Return the format of each of `count` values. No format means all text, and a single one applies to all."""
     if len(formats) == count:
         given = formats
     elif not formats:

@@ -1,9 +1,10 @@
-"""One address for the clients of all processes of a machine.
+"""Distributes the clients of a machine's single address among its processes.
 
-The first process accepts every connection. It hands each client on to the process that has the fewest, as an open
-socket over a *link*: a pair of Unix sockets that the machine's parent process made. Nothing that the client has sent
-was read by then, so TLS, passwords and everything else are as if it had connected there.
-A first process that is *spared* takes a client only if no other one can.
+The first process accepts every connection. It passes each client's open socket to the process with the fewest clients,
+over a *link*: a Unix socket pair created by the machine's parent process. No client data has been read at that point,
+so TLS, authentication and everything else work as if the client had connected to that process.
+
+A first process that is *spared*, which means reserved for other work, takes a client only if no other process can.
 """
 
 from __future__ import annotations
@@ -16,52 +17,57 @@ from dataclasses import dataclass
 from struct import Struct
 
 REPORT = Struct("!II")
-"""A process's report to the first one: the clients that it was ever handed over this link, and those it has now."""
+"""A process's report to the first process: the total number of clients received over this link, and its
+current number.
+"""
 NO_ROOM = 2**32 - 1
-"""A process that would refuse clients says that it has this many, and gets none while another takes them."""
+"""The client count that a process reports if it would refuse clients.
+
+It gets none while another process accepts them.
+"""
 FULL_LEADER = 2**24
-"""A full leader says that it has this many more, so it gets clients only if all others are full leaders too."""
+"""A saturated leader adds this to its reported count, so it gets clients only if all other processes do so too."""
 REPORT_SECONDS = 0.1
-"""How often it does, if something has changed."""
+"""The interval at which a process reports, if its counts have changed."""
 READ_BYTES = 512 * REPORT.size
 PATIENCE_SECONDS = 1.0
-"""A process that leaves a client waiting for so long gets no more until it has taken one."""
+"""A process that leaves a client waiting for this time gets no more clients until it has taken one."""
 AT_ONCE_MAX = 64
-"""The most clients that are taken in one pass of the event loop."""
+"""The maximum number of clients taken in one iteration of the event loop."""
 LINK_BYTES = 1024 * 1024
-"""The send buffer of a link, if the system allows it. Linux charges 768 bytes for each client on its way."""
+"""The send buffer size of a link, if the system allows it. Linux charges 768 bytes for each client in transit."""
 
 log = logging.getLogger("shardforge.listener")
 
 
 @dataclass(slots=True)
 class Share:
-    """The clients of another process, as the first one knows them."""
+    """The first process's view of another process's clients."""
 
     handed: int = 0
     taken: int = 0
     present: int = 0
     progress_at: float = 0.0
-    """When it last took a client, or had none to take."""
+    """The time when the process last took a client, or had none waiting."""
     has_reported: bool = False
 
     @property
     def clients(self) -> int:
-        """The number of clients that it has, with those on their way."""
+        """The number of its clients, including those in transit."""
         return self.present + self.handed - self.taken
 
     def hangs(self, now: float) -> bool:
-        """Whether clients wait for it, and have for a while."""
+        """Whether clients have been waiting for it for longer than `PATIENCE_SECONDS`."""
         return self.handed > self.taken and now - self.progress_at > PATIENCE_SECONDS
 
     def hand(self, now: float) -> None:
-        """A client is on its way."""
+        """Record that a client was sent to the process."""
         if self.handed == self.taken:
             self.progress_at = now
         self.handed += 1
 
     def hear(self, taken: int, present: int, now: float) -> None:
-        """The process reports."""
+        """Record a report from the process."""
         if taken != self.taken:
             self.progress_at = now
         self.taken, self.present, self.has_reported = taken, present, True
@@ -71,18 +77,18 @@ class Links:
     """The first process's links to the others."""
 
     def __init__(self, clients: Callable[[], int], is_spared: Callable[[], bool]) -> None:
-        """`clients`: how many this process has itself. `is_spared`: whether it is kept for other work now."""
+        """`clients` returns this process's own client count. `is_spared` is whether it is reserved for other work."""
         self._clients = clients
         self._is_spared = is_spared
         self._shares: dict[socket.socket, Share] = {}
         self.on_report: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
-        """How many processes have reported their clients."""
+        """Return the number of processes that have reported their clients."""
         return sum(share.has_reported for share in self._shares.values())
 
     def add(self, link: socket.socket) -> None:
-        """A process is ready for clients."""
+        """Add the link of a process that is ready for clients."""
         link.setblocking(False)
         link.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LINK_BYTES)
         self._shares[link] = Share()
@@ -95,7 +101,7 @@ class Links:
             return
         except OSError:
             said = b""
-        if said:  # whole reports, of which the last one counts
+        if said:  # only whole reports arrive, and the last one wins
             taken, present = REPORT.unpack(said[-REPORT.size :])
             self._shares[link].hear(taken, present, asyncio.get_running_loop().time())
             asyncio.get_running_loop().call_soon(self.on_report)
@@ -103,25 +109,25 @@ class Links:
             self._end(link)
 
     def _end(self, link: socket.socket) -> None:
-        """The process has ended, and its clients with it."""
+        """Remove the link of a process that has exited."""
         asyncio.get_running_loop().remove_reader(link)
         del self._shares[link]
         link.close()
 
     def hand_on(self, client: socket.socket) -> bool:
-        """Give a client to the process with the fewest. False: that is this one, or no better one can take it.
+        """Pass a client to the process with the fewest clients. Returns False if this process should keep it.
 
-        Among equals it is another one, because a first process may also be the controller.
+        Ties go to another process, because the first process may also be the controller.
         """
         now = asyncio.get_running_loop().time()
         for link in [link for link, share in self._shares.items() if share.hangs(now)]:
-            self._read(link)  # amid a burst, this process may be the one that is late
+            self._read(link)  # during a burst, this process may be the one that lags
         own = max(self._clients(), NO_ROOM - 1 if self._is_spared() else 0)
         willing = [link for link, share in self._shares.items() if share.clients <= own and not share.hangs(now)]
         for link in sorted(willing, key=lambda one: self._shares[one].clients):
             try:
                 socket.send_fds(link, [b"c"], [client.fileno()])
-            except OSError as error:  # it reads no more, or has just ended
+            except OSError as error:  # it has stopped reading, or has just exited
                 log.warning("a client could not be handed to another process: %s", error.strerror or error)
             else:
                 self._shares[link].hand(now)
@@ -129,16 +135,16 @@ class Links:
         return False
 
     def close(self) -> None:
-        """Hand on nobody any more."""
+        """Close all links."""
         for link in list(self._shares):
             self._end(link)
 
 
 class Intake:
-    """Another process's link to the first one, which hands it clients until it ends."""
+    """Another process's end of its link, over which it receives clients from the first process."""
 
     def __init__(self, link: socket.socket, take: Callable[[socket.socket], None], clients: Callable[[], int]) -> None:
-        """`clients`: how many this process has."""
+        """`clients` returns this process's client count."""
         self._link = link
         self._take = take
         self._clients = clients
@@ -175,12 +181,12 @@ class Intake:
             try:
                 self._link.send(REPORT.pack(*now))
                 self._told = now
-            except OSError as error:  # it reads again later, or never
-                log.debug("the first process does not read: %s", error)
+            except OSError as error:  # the next report retries
+                log.debug("could not report to the first process: %s", error)
         self._timer = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._report)
 
     def close(self) -> None:
-        """Take nobody any more: the first process has ended, or this one does."""
+        """Stop receiving clients, because the first process has exited or this one is stopping."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

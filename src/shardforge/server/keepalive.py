@@ -1,6 +1,6 @@
-"""How long it takes to notice that a client has gone without a word: TCP's keepalive, by PostgreSQL's settings.
+"""Applies PostgreSQL's TCP keepalive settings, which determine how soon a vanished client is detected.
 
-Every client's connection has it. Without a setting, the system decides when the probes are sent.
+Keepalive is enabled on every client connection. Without a setting, the system's defaults apply.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ NAMES = frozenset(_OPTIONS)
 
 
 def keep_alive(sock: socket.socket, settings: Settings) -> None:
-    """Have a connection probed as a session asks for; 0 leaves a setting as it is."""
+    """Apply a session's keepalive settings to its socket. A value of 0 leaves the option unchanged."""
     for name, option in _OPTIONS.items():
         value = int(settings.show(name))
         if value and hasattr(socket, option):

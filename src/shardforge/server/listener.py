@@ -1,15 +1,14 @@
-"""One address for three kinds of callers: PostgreSQL's clients, gRPC's, and other nodes, told apart by a first byte.
+"""Accepts PostgreSQL, gRPC and node-to-node connections on one address, and dispatches them by their first byte.
 
-The byte is looked at in the socket's own buffer and stays there, so that whoever is meant reads its connection from
-the beginning:
+The listener only peeks at the byte, so the chosen protocol reads the connection from its beginning:
 
-    0x00    a start-up packet's or SSLRequest's length (they are short)     PostgreSQL
-    P       "PRI * HTTP/2.0", HTTP/2's preface                               gRPC
-    S       "SFPEER1", the nodes' magic                                      another node
-    0x16    TLS at once; ALPN says for whom: "postgresql" or "h2"            PostgreSQL or gRPC, decrypted here
-    other   nobody we know; PostgreSQL's side says so                        PostgreSQL
+    0x00    the length of a start-up packet or SSLRequest (both are short)   PostgreSQL
+    P       "PRI * HTTP/2.0", the HTTP/2 preface                             gRPC
+    S       "SFPEER1", the magic of the node protocol                        another node
+    0x16    direct TLS; ALPN selects "postgresql" or "h2"                    PostgreSQL or gRPC, decrypted here
+    other   unknown; the PostgreSQL protocol reports the error               PostgreSQL
 
-Every connection has a ticket of the process's `Lobby`, and gets its protocol only when that has room for it.
+Every connection holds a ticket from the process's `Lobby`, and gets its protocol only once the lobby has room for it.
 """
 
 from __future__ import annotations
@@ -33,18 +32,18 @@ from shardforge.server.lobby import GRPC_BYTES, PLAIN_BYTES, TICK_SECONDS, TLS_B
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
-"""The file descriptors that are kept from clients, or a quarter of all if that is less: the shards need them."""
+"""The number of file descriptors that clients cannot use, because the shards need them. At most a quarter of all."""
 REFUSAL = b"Esorry, too many clients already\n\0"
-"""How PostgreSQL refuses a client before it knows its protocol version."""
+"""PostgreSQL's refusal for a client whose protocol version is not known yet."""
 EXHAUSTED_SECONDS = 1.0
-"""How long no connection is accepted once the process has no file descriptor left."""
+"""How long accepting pauses after the process has run out of file descriptors."""
 HELD_SECONDS = 5.0
-"""How long a client waits at most for the other processes of a machine that starts."""
+"""The longest time that a client waits for the other processes of a starting machine."""
 CROWD_MIN = 4
-"""With fewer connections in the lobby, it is logged-in clients that have used up the descriptors."""
+"""With fewer connections than this in the lobby, a shortage of descriptors is due to logged-in clients."""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
-"""The bytes that are read of TLS's first message: more than it has as a rule."""
+"""The number of bytes of the TLS ClientHello to peek at. This usually covers all of it."""
 
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
@@ -57,28 +56,28 @@ class Choice(NamedTuple):
     kind: Kind
     protocol: Callable[[Ticket], asyncio.Protocol]
     size: int
-    """The bytes that are reserved for it until its login."""
+    """The bytes reserved for the connection until its login."""
     tls: ssl.SSLContext | None = None
-    """The TLS that comes first."""
+    """The context for direct TLS, whose handshake precedes the protocol."""
 
 
 class Protocols(Protocol):
-    """Those who are served at one address."""
+    """The protocols that are served at one address."""
 
     def choose(self, said: bytes) -> Choice | None:
-        """Who gets a connection that begins so; None closes it."""
+        """Choose the protocol from a connection's first bytes. Returns None if the connection should be closed."""
         ...
 
 
 @dataclass(slots=True)
 class Callers:
-    """The protocols for each kind of caller. Other nodes, gRPC and TLS are None where they are not served."""
+    """The protocol factories for each kind of caller. `peer`, `grpc` and `tls` are None if they are not served."""
 
     postgres: Callable[[bool, Ticket], asyncio.Protocol]
-    """Given whether TLS is up already."""
+    """The first argument is whether TLS is already established."""
     peer: Callable[[Ticket], asyncio.Protocol] | None = None
     grpc: Callable[[bool, Ticket], asyncio.Protocol] | None = None
-    """Given whether TLS is up already."""
+    """The first argument is whether TLS is already established."""
     tls: ssl.SSLContext | None = None
 
     def choose(self, said: bytes) -> Choice | None:
@@ -94,7 +93,7 @@ class Callers:
         return Choice(Kind.POSTGRES, partial(self.postgres, False), size)
 
     def for_alpn(self, name: str | None, ticket: Ticket) -> asyncio.Protocol | None:
-        """The protocol for a client that asked for `name` while TLS was set up; None: there is none."""
+        """Return the protocol for the ALPN name that the TLS handshake negotiated, or None if there is none."""
         if name == "postgresql":
             return self.postgres(True, ticket)
         if name == "h2" and self.grpc is not None:
@@ -103,7 +102,7 @@ class Callers:
 
 
 class _ByAlpn(asyncio.Protocol):
-    """A connection whose TLS is up: handed to whom the client asked for by ALPN."""
+    """Hands a connection with established TLS to the protocol that the client selected by ALPN."""
 
     def __init__(self, callers: Callers, ticket: Ticket) -> None:
         self._callers = callers
@@ -121,7 +120,7 @@ class _ByAlpn(asyncio.Protocol):
 
 
 class _Arrival(asyncio.Protocol):
-    """A client's connection until it is made. It stops counting as an arrival just when its protocol counts it."""
+    """Wraps a client's protocol during setup. It stops counting as arriving exactly when its protocol counts it."""
 
     def __init__(self, protocol: Callable[[], asyncio.Protocol], arrived: Callable[[], None]) -> None:
         self._protocol = protocol
@@ -135,7 +134,7 @@ class _Arrival(asyncio.Protocol):
 
 
 class _Socket(unpatched.Socket):
-    """A socket that releases its ticket when it ends. A protocol would not hear of a TLS handshake that fails."""
+    """A socket that releases its ticket when closed. A protocol would not be notified of a failed TLS handshake."""
 
     def __init__(self, sock: socket.socket, lobby: Lobby, evict: Callable[[_Socket], None]) -> None:
         super().__init__(sock.family, sock.type, sock.proto, sock.detach())
@@ -152,21 +151,22 @@ class _Socket(unpatched.Socket):
         return super().detach()
 
     def shut_down(self) -> None:
-        """Let the event loop find that the connection has ended."""
-        with contextlib.suppress(OSError):  # it may have gone
+        """Shut the socket down, so that the event loop detects the end of the connection."""
+        with contextlib.suppress(OSError):  # it may already be closed
             self.shutdown(socket.SHUT_RDWR)
 
 
 def clients_end(files_max: int = 0) -> int:
-    """The first descriptor that no client gets. A new one is always the lowest that is free."""
+    """Return the lowest descriptor number that clients may not use. A new descriptor is always the lowest free one."""
     files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return files_max - min(RESERVED_MAX, files_max // 4)
 
 
 class Listener:
-    """Accepts connections on one address. `silence_seconds` is what a client has for its first byte.
+    """Accepts connections on one address.
 
-    `files_max`: how many descriptors the process may have; 0: what the system says.
+    `silence_seconds` is the timeout for a client's first byte. `files_max` is the process's descriptor limit, or 0 to
+    use the system's.
     """
 
     def __init__(self, callers: Protocols, lobby: Lobby, silence_seconds: float, files_max: int = 0) -> None:
@@ -180,23 +180,26 @@ class Listener:
         self._adoptions = Tasks()
         self._adopting: set[_Socket] = set()
         self.arriving: set[socket.socket] = set()
-        """The PostgreSQL clients that stay in this process, and whose connection or TLS is still being set up."""
+        """The PostgreSQL clients that stay in this process, and whose transport or TLS is still being set up."""
         self.takes_clients = True
-        """False: only other nodes may connect."""
+        """If false, only other nodes may connect."""
         self.holds_clients = False
-        """True: PostgreSQL's clients wait until `release_clients`, because there is nobody to hand them to yet."""
+        """If true, PostgreSQL clients wait until `release_clients`, because no other process can take them yet."""
         self._held: dict[_Socket, tuple[bytes, asyncio.TimerHandle]] = {}
         self.hand_on: Callable[[socket.socket], bool] | None = None
-        """Gives a PostgreSQL client to another process of this machine (`handover.py`); False: it is for this one."""
+        """Passes a PostgreSQL client to another process of this machine (`handover.py`).
+
+        Returns False to keep it here.
+        """
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
-        """Accept from now on; returns the address. Raises OSError when it cannot be had."""
+        """Start accepting connections, and return the bound address. Raises OSError if binding fails."""
         loop = asyncio.get_running_loop()
         infos = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         return self.listen_on(open_sockets(infos))
 
     def listen_on(self, sockets: Sequence[socket.socket]) -> tuple[str, int]:
-        """Accept from now on, at sockets that listen; returns the address."""
+        """Start accepting connections on sockets that are already listening, and return the address."""
         loop = asyncio.get_running_loop()
         self._sockets += sockets
         for listening in self._sockets:
@@ -212,13 +215,13 @@ class Listener:
             sock.close()
 
     def release_clients(self) -> None:
-        """Serve the clients that were held, or hand them on, and hold no more."""
+        """Serve or hand over the held clients, and stop holding new ones."""
         self.holds_clients = False
         for sock in list(self._held):
             self._release(sock)
 
     def close(self) -> None:
-        """Accept no more. What has been handed on goes on."""
+        """Stop accepting. Connections that already have a protocol are unaffected."""
         loop = asyncio.get_running_loop()
         for listening in self._sockets:
             loop.remove_reader(listening)
@@ -230,8 +233,8 @@ class Listener:
         self.release_clients()
 
     async def abort(self) -> None:
-        """End what is being handed on."""
-        # After a cancellation, uvloop would not tell a protocol that has its connection already of the end.
+        """Abort the connections whose transports are being set up."""
+        # Do not cancel the tasks: uvloop would then not notify an already connected protocol of the close.
         for sock in self._adopting:
             sock.shut_down()
         await self._adoptions.join()
@@ -260,11 +263,11 @@ class Listener:
             self._wait(sock)
 
     def _is_crowded(self, sock: socket.socket) -> bool:
-        """Whether connections without a login have to make room for this one."""
+        """Whether unauthenticated connections must be evicted to make room for this one."""
         return self._lobby.is_full or (sock.fileno() >= self._clients_end and len(self._lobby) >= CROWD_MIN)
 
     def _accept_later(self, listening: socket.socket, sock: socket.socket) -> None:
-        """Meanwhile, the connections behind this one keep their order in the kernel's backlog."""
+        """Make room and retry later. Meanwhile, later connections keep their order in the kernel's backlog."""
 
         def retry() -> None:
             lowest = _lowered(sock)
@@ -287,14 +290,14 @@ class Listener:
         loop, sock = asyncio.get_running_loop(), _Socket(accepted, self._lobby, self._drop)
         self._silent[sock] = loop.call_later(self._silence_seconds, self._drop, sock)
         loop.add_reader(sock, self._look, sock)
-        self._look(sock)  # a client from another process has spoken, and must count before the next report
+        self._look(sock)  # a handed-over client has already sent data, and must be counted before the next report
 
     def _heard(self, sock: _Socket) -> None:
         asyncio.get_running_loop().remove_reader(sock)
         self._silent.pop(sock).cancel()
 
     def _drop(self, sock: _Socket) -> None:
-        """End a connection that has no transport yet."""
+        """Close a connection that has no transport yet."""
         if sock in self._adopting:
             sock.shut_down()
             return
@@ -325,7 +328,7 @@ class Listener:
         self._place(sock, said)
 
     def _place(self, sock: _Socket, said: bytes) -> None:
-        """Give a connection to whoever is meant by its first bytes."""
+        """Dispatch a connection according to its first bytes."""
         first = said[:1]
         if not first or not (self.takes_clients or first == b"S"):
             sock.close()
@@ -349,7 +352,7 @@ class Listener:
         self._lobby.request(sock.ticket, choice.kind, _host_of(sock), choice.size, start)
 
     def _start(self, sock: _Socket, choice: Choice, protocol: Callable[[], asyncio.Protocol]) -> None:
-        """The lobby has room for a connection."""
+        """Set up a connection for which the lobby now has room."""
         if not (self.takes_clients or choice.kind is Kind.PEER):
             self._drop(sock)
             return
@@ -358,14 +361,14 @@ class Listener:
         _ = self._adoptions.spawn(self._adopt(sock, protocol, choice.tls))
 
     def _refuse(self, sock: socket.socket, first: bytes) -> None:
-        """Keep the last descriptors for the shards' files and for other nodes."""
+        """Refuse a client, to keep the last descriptors for the shards' files and for other nodes."""
         log.warning("a client was refused: %d file descriptors are in use", sock.fileno())
         if first == b"\0":
-            with contextlib.suppress(OSError):  # it may have gone
+            with contextlib.suppress(OSError):  # it may have disconnected
                 sock.send(REFUSAL)
         sock.close()
 
-    # ---- handing on ------------------------------------------------------------------------------
+    # ---- setting up transports -------------------------------------------------------------------
 
     async def _adopt(self, sock: _Socket, protocol: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None) -> None:
         loop = asyncio.get_running_loop()
@@ -373,8 +376,8 @@ class Listener:
         try:
             transport, _ = await loop.connect_accepted_socket(protocol, sock, **options)
             sock.ticket.attach(transport.abort)
-        except OSError as error:  # TLS's errors among them
-            log.info("a connection failed at its beginning: %s", error)
+        except OSError as error:  # includes TLS errors
+            log.info("could not set up a connection: %s", error)
             sock.close()
         except BaseException:
             sock.close()
@@ -387,27 +390,27 @@ class Listener:
 def _host_of(sock: socket.socket) -> str:
     try:
         return str(sock.getpeername()[0])
-    except OSError:  # it has gone
+    except OSError:  # it has disconnected
         return ""
 
 
 def _lowered(sock: socket.socket) -> socket.socket:
-    """The same connection at the lowest descriptor that is free: else the last ones would fill up one by one."""
+    """Move a connection to the lowest free descriptor. Otherwise the reserved ones would fill up one by one."""
     try:
         lowest = sock.dup()
-    except OSError:  # a thread was faster
+    except OSError:  # a thread took the free descriptor first
         return sock
     sock.close()
     return lowest
 
 
 def is_clients(said: bytes) -> bool:
-    """Whether a connection that begins so is a PostgreSQL client's. With TLS at once, gRPC's tells its ALPN here."""
+    """Whether these first bytes are from a PostgreSQL client. With direct TLS, gRPC is recognized by its ALPN."""
     return said[:1] == b"\0" or (said[:1] == b"\x16" and b"\x02h2" not in said)
 
 
 def open_sockets(infos: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
-    """Sockets that listen at all these places, which are as getaddrinfo gives them. Raises OSError."""
+    """Open a listening socket for each result of getaddrinfo. Raises OSError."""
     made: list[socket.socket] = []
     try:
         for family, kind, protocol, _, address in dict.fromkeys(infos):
@@ -420,7 +423,7 @@ def open_sockets(infos: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
 
 
 def listening_at(host: str, port: int) -> list[socket.socket]:
-    """Sockets that listen at an address. Blocks. Raises NetworkError."""
+    """Open listening sockets for an address. Blocks. Raises NetworkError."""
     try:
         return open_sockets(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE))
     except OSError as error:
@@ -428,11 +431,11 @@ def listening_at(host: str, port: int) -> list[socket.socket]:
 
 
 def cannot_listen(host: str, port: int, error: OSError) -> NetworkError:
-    """The error for an address that cannot be had."""
+    """Return the error for an address that cannot be bound."""
     return NetworkError(
         f"cannot listen on {host}:{port}: {error.strerror or error}",
         "08006",
-        hint="Stop what uses the port, or choose another with --bind.",
+        hint="Stop the program that uses the port, or choose another with --bind.",
     )
 
 

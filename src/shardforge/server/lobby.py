@@ -1,11 +1,11 @@
-"""The one budget for connections that have not logged in, at every port of a process.
+"""Admission control for unauthenticated connections, with one memory budget (the *lobby*) for all ports.
 
-The listener takes a `Ticket` for each connection that it accepts. Nothing is read from a connection until the budget
-has room for its buffers: until then it waits in a queue. A ticket ends with the login, or with its socket.
+The listener takes a `Ticket` for each connection that it accepts. The connection waits in a queue, and nothing is read
+from it, until the budget has room for its buffers. A ticket is released at login, or when its socket closes.
 
-A full budget never shuts newcomers out. While any wait, the connections that have made no progress for longest are
-evicted. The longer the queue has waited, the less time they get, down to `PATIENCE_SECONDS_MIN` for each step of a
-login. Addresses take turns, and each protocol has a small reserve.
+A full budget never locks out new connections. While any are queued, the connections that have gone longest without
+progress are evicted. The longer the queue has waited, the shorter the timeout (*patience*) for each step of a login,
+down to `PATIENCE_SECONDS_MIN`. Client addresses are served round-robin, and each protocol has a small reserve.
 """
 
 from __future__ import annotations
@@ -23,27 +23,30 @@ LIMIT_PART: Final = 10
 """The budget is a tenth of the process's memory limit, up to `BYTES_MAX`."""
 BYTES_MAX: Final = 256 << 20
 CONNECTIONS_MAX: Final = 4096
-"""Beyond this, connections wait in the kernel's backlog. Those that are not served yet take about 2 kB each."""
+"""Beyond this number, connections wait in the kernel's backlog. Each one that is not served yet takes about 2 kB."""
 PLAIN_BYTES: Final = 96 << 10
-"""A connection's objects, and `ALLOWANCE_BYTES`."""
+"""The memory of a connection's objects, plus `ALLOWANCE_BYTES`."""
 TLS_BYTES: Final = PLAIN_BYTES + (288 << 10)
 """The event loop allocates 256 kB for each TLS connection."""
 GRPC_BYTES: Final = 256 << 10
-"""What a gRPC connection takes besides: its other half in grpcio, and its first call."""
+"""The additional memory of a gRPC connection: its other half in grpcio, and its first call."""
 ALLOWANCE_BYTES: Final = 64 << 10
-"""What a protocol may buffer without asking. Every login fits into it."""
+"""The bytes that a protocol may buffer without a further charge. Every login fits within this."""
 
 PATIENCE_SECONDS_MAX: Final = 2.0
 PATIENCE_SECONDS_MIN: Final = 0.4
 PATIENCE_TICKS: Final = 12
-"""A step of a login takes several turns of the event loop. If those are slow, the client is not to blame."""
+"""The minimum number of ticks before an eviction.
+
+A login step takes several event loop iterations, and the client is not at fault if those are slow.
+"""
 QUEUE_SECONDS: Final = 6.0
-"""The patience is at its minimum before a connection has waited this long."""
+"""The timeout reaches its minimum before a connection has been queued for this time."""
 STEPS_MAX: Final = 3
-"""How often progress renews a ticket, so that a busy client cannot keep its place for ever."""
+"""The maximum number of times that progress renews a ticket, so that a busy client cannot keep its slot forever."""
 TICK_SECONDS: Final = 0.025
 EVICTIONS_MAX: Final = 8
-"""For each tick. The handshakes that follow must not block the event loop."""
+"""The maximum number of evictions per tick, so that the handshakes that follow do not block the event loop."""
 
 
 class Kind(enum.Enum):
@@ -56,51 +59,54 @@ class Kind(enum.Enum):
 
 
 class Ticket:
-    """One connection's share of the budget. Without a lobby, as after the login, it limits nothing."""
+    """One connection's share of the budget. A ticket without a lobby, as after the login, imposes no limit."""
 
     def __init__(self, lobby: Lobby | None = None, close: Callable[[], None] | None = None) -> None:
         self.lobby = lobby
         self.close = close
-        """Ends the connection at once. None after the release, so that no cycle keeps the connection's buffers."""
+        """Closes the connection immediately. None after the release, so that no reference cycle retains its buffers."""
         self.kind = Kind.POSTGRES
         self.base = 0
-        """The bytes of the connection itself."""
+        """The base charge for the connection itself, in bytes."""
         self.size = 0
-        """The bytes that it is charged now."""
+        """The current charge, in bytes."""
         self.since = 0.0
-        """When it entered its present state, or last made progress."""
+        """The time when it entered its current state, or last made progress."""
         self.steps = 0
         self.delays = 0
-        """In how many places it waits for the node."""
+        """The number of node operations that the client is currently waiting for."""
         self.reprieves = 0
-        """How often it was not evicted because of those. Each time ends the throttle of its waiting attempts."""
+        """The number of evictions skipped because of those waits.
+
+        Each one ends the throttling of its waiting attempts.
+        """
 
         self.is_spared = False
         self._hashing: asyncio.Lock | None = None
 
     def attach(self, close: Callable[[], None]) -> None:
-        """From now on, `close` ends the connection."""
+        """Replace the callback that closes the connection."""
         if self.lobby is not None:
             self.close = close
 
     def advance(self) -> None:
-        """The client has completed a step of its login."""
+        """Record that the client has completed a step of its login."""
         if self.steps < STEPS_MAX:
             self.steps += 1
             self.renew()
 
     def renew(self) -> None:
-        """The node has made progress for it, in a way that the client cannot repeat at will."""
+        """Restart the timeout after progress by the node, which the client must not be able to trigger at will."""
         if self.lobby is not None:
             self.lobby.renew(self)
 
     def hold(self, size: int) -> bool:
-        """Charge for `size` buffered bytes in all. False: there is no room, and the charge is unchanged."""
+        """Set the charge for a total of `size` buffered bytes. Returns False, without a change, if there is no room."""
         return self.lobby is None or self.lobby.resize(self, self.base + max(size - ALLOWANCE_BYTES, 0))
 
     @contextmanager
     def delayed(self) -> Iterator[None]:
-        """The client waits for the node, as for the verdict on its password."""
+        """Mark the client as waiting for the node during the block, for example for its password to be judged."""
         self.delays += 1
         try:
             yield
@@ -109,7 +115,7 @@ class Ticket:
 
     @contextmanager
     def spared(self) -> Iterator[None]:
-        """It is not evicted meanwhile. The client must be able neither to prolong this wait nor to repeat it."""
+        """Prevent eviction during the block. The client must not be able to prolong or repeat this wait."""
         self.is_spared = True
         try:
             yield
@@ -119,7 +125,7 @@ class Ticket:
 
     @asynccontextmanager
     async def hashing(self) -> AsyncIterator[None]:
-        """A password is hashed. A connection queues for one hash at a time, and always gets the result of its first."""
+        """Guard the hashing of a password. A connection hashes one at a time, and is not evicted during its first."""
         if self.lobby is None:
             yield
         elif self._hashing is None:
@@ -132,16 +138,16 @@ class Ticket:
                 yield
 
     def release(self) -> None:
-        """The client has logged in, or has gone."""
+        """Release the ticket, because the client has logged in or disconnected."""
         if self.lobby is not None:
             self.lobby.remove(self)
 
 
 NO_TICKET: Final = Ticket()
-"""For a connection that no listener has accepted, as in the simulator."""
+"""The ticket for a connection that no listener accepted, as in the simulator."""
 
 _Line = tuple[Kind, str]
-"""A protocol and a client's address."""
+"""The key of a queue: a protocol and a client address."""
 
 
 class Lobby:
@@ -152,19 +158,19 @@ class Lobby:
         self._reserve = limit // 16
         self._growth_end = limit - len(Kind) * self._reserve
         self._admission_end = limit * 5 // 8
-        """The rest is for connections that are served already."""
+        """The limit for admissions. The rest of the budget lets already admitted connections grow."""
         self.used = 0
         self.evicted_total = 0
         self._used_by: Counter[Kind] = Counter()
         self._silent: dict[Ticket, None] = {}
-        """Those that have sent nothing. All three states are ordered by `Ticket.since`."""
+        """The tickets of connections that have sent nothing. All three states are ordered by `Ticket.since`."""
         self._queued: dict[Ticket, _Line] = {}
         self._served: dict[Ticket, None] = {}
         self._lines: dict[_Line, dict[Ticket, Callable[[], None]]] = {}
-        """The queued tickets, with what starts each. The line whose turn it is comes first."""
+        """The queued tickets, each with its start callback. The queue that is served next comes first."""
         self._tick: asyncio.TimerHandle | None = None
         self._ticked = deque([-inf], PATIENCE_TICKS)
-        """The times of the last ticks."""
+        """The times of the most recent ticks."""
 
     def __len__(self) -> int:
         return len(self._silent) + len(self._queued) + len(self._served)
@@ -180,14 +186,14 @@ class Lobby:
         return len(self) >= CONNECTIONS_MAX
 
     def enter(self, close: Callable[[], None]) -> Ticket:
-        """The ticket of a connection that has just been accepted."""
+        """Return a ticket for a newly accepted connection."""
         ticket = Ticket(self, close)
         ticket.since = _now()
         self._silent[ticket] = None
         return ticket
 
     def request(self, ticket: Ticket, kind: Kind, host: str, size: int, start: Callable[[], None]) -> None:
-        """Call `start` once `size` bytes are reserved for a connection that has spoken."""
+        """Call `start` once `size` bytes are reserved for a connection that has sent its first bytes."""
         del self._silent[ticket]
         ticket.kind, ticket.base, ticket.since = kind, size, _now()
         self._queued[ticket] = line = kind, host
@@ -196,7 +202,7 @@ class Lobby:
             self._admit()
 
     def renew(self, ticket: Ticket) -> None:
-        """Start a served ticket's time again."""
+        """Restart the timeout of a served ticket."""
         del self._served[ticket]
         ticket.since = _now()
         self._served[ticket] = None
@@ -210,7 +216,7 @@ class Lobby:
         return True
 
     def remove(self, ticket: Ticket) -> None:
-        """Forget a ticket in any state."""
+        """Remove a ticket, whatever its state."""
         ticket.lobby = ticket.close = None
         ticket.reprieves = 0
         self._silent.pop(ticket, None)
@@ -218,11 +224,11 @@ class Lobby:
         self._charge(ticket, 0)
         if ticket in self._queued:
             self._dequeue(ticket)
-        elif self._queued:  # not at once: the caller may be closing a socket
+        elif self._queued:  # deferred, because the caller may be closing a socket
             asyncio.get_running_loop().call_soon(self._admit)
 
     def shed(self) -> None:
-        """Evict the connections that have stalled for the minimum patience, because there are too many."""
+        """Evict connections that have stalled for the minimum timeout, because there are too many connections."""
         before = _now() - PATIENCE_SECONDS_MIN
         for ticket in list(
             islice(chain(_stalled(self._silent, before), _stalled(self._served, before)), EVICTIONS_MAX)
@@ -258,11 +264,11 @@ class Lobby:
             self._tick = asyncio.get_running_loop().call_later(TICK_SECONDS, self._make_room)
 
     def _next(self) -> Ticket | None:
-        """The ticket whose turn it is, if it fits. Only its protocol's reserve lets another one pass it."""
+        """Return the next ticket in turn if it fits. Another may overtake it only within its protocol's reserve."""
         if not self._lines:
             return None
         _, host = next(iter(self._lines))
-        # Compare the tickets that would be served. The oldest peer may never be served, and would win every turn.
+        # Compare the tickets that would be served. The oldest peer may never be served, and would otherwise always win.
         ticket = min(map(self._first_of, self._lines_of(host)), key=lambda one: one.since)
         if self._fits(ticket.kind, ticket.base, self._admission_end):
             return ticket
@@ -272,7 +278,7 @@ class Lobby:
         return [(kind, host) for kind in Kind if (kind, host) in self._lines]
 
     def _first_of(self, line: _Line) -> Ticket:
-        """A node gives up after two seconds and dials again, so only its newest connection is worth serving."""
+        """A node times out after two seconds and dials again, so only its newest connection is worth serving."""
         tickets = self._lines[line]
         return next(reversed(tickets) if line[0] is Kind.PEER else iter(tickets))
 
@@ -285,7 +291,7 @@ class Lobby:
         self._ticked.append(now)
         waited = now - next(iter(self._queued)).since
         patience = max(PATIENCE_SECONDS_MAX * (1 - waited / QUEUE_SECONDS), PATIENCE_SECONDS_MIN)
-        crowded = {kind for kind, _ in self._lines}  # a flood of one protocol does not rush the clients of another
+        crowded = {kind for kind, _ in self._lines}  # a flood on one protocol does not shorten another's timeout
         stalled = _stalled(self._served, min(now - patience, self._ticked[0]))
         victims = (one for one in stalled if one.kind in crowded or one.since <= now - PATIENCE_SECONDS_MAX)
         for ticket in list(islice(victims, min(len(self._queued), EVICTIONS_MAX))):

@@ -1,7 +1,7 @@
-"""The log of long waits for locks (`log_lock_waits`), and of the statements in a deadlock.
+"""Logs long lock waits (`log_lock_waits`) and the statements in a deadlock.
 
-A session's own process writes both, because it knows the session's settings and has the log that its user reads.
-Source: PostgreSQL 15, ProcSleep in src/backend/storage/lmgr/proc.c, and DeadLockReport.
+The session's own process writes both, because it has the session's settings and the log that its user reads. Source:
+PostgreSQL 15, ProcSleep in src/backend/storage/lmgr/proc.c, and DeadLockReport.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from shardforge.sql.session.process import Process
 from shardforge.sql.session.settings.parameters import milliseconds
 
 LOOK_SECONDS: Final = 0.05
-"""Between two looks at the running statements. A wait's length is known only to this precision."""
+"""The interval at which running statements are polled. The length of a wait is known only to this precision."""
 
 log = logging.getLogger("shardforge.locks")
 
 
 @dataclass(slots=True)
 class _Wait:
-    """A wait as its session's process sees it. The lock and its queue may be in another process."""
+    """A lock wait, as seen by the session's process. The lock and its queue may be in another process."""
 
     place: tuple[int, int, int]
-    """The statement's start, and how many rows and advisory locks the session has. Each change means a new wait."""
+    """The statement's start time and the session's numbers of row and advisory locks. Any change means a new wait."""
     since: float
     query: str
     is_examined: bool = False
@@ -38,14 +38,14 @@ class _Wait:
 
 
 class LockWaitLog:
-    """Watches the statements of sessions that have `log_lock_waits` on. It has no timer while none of them runs."""
+    """Polls the statements of sessions with `log_lock_waits` on. No timer runs while they are all idle."""
 
     def __init__(self) -> None:
         self._watched: dict[Process, Instance] = {}
         self._waits: dict[Process, _Wait] = {}
 
     def watch(self, instance: Instance, session: Process) -> None:
-        """Look at a session from now on, until it is idle."""
+        """Poll a session until it becomes idle."""
         if not self._watched:
             asyncio.get_running_loop().call_later(LOOK_SECONDS, self._look)
         self._watched[session] = instance
@@ -76,7 +76,7 @@ class LockWaitLog:
             _ = instance.tasks.spawn(self._examine(instance, session, wait))
 
     async def _examine(self, instance: Instance, session: Process, wait: _Wait) -> None:
-        """Log a wait if somebody blocks it. A call for a lock also takes long when its shard has no leader."""
+        """Log a wait if another session blocks it. A lock request can also be slow because its shard has no leader."""
         blockers = await Backends(instance).blocking(session.process_id)
         if self._waits.get(session) is not wait:
             return
@@ -107,9 +107,9 @@ def _write(message: str, session: Process, wait: _Wait, now: float, blockers: li
 
 
 async def log_deadlock(instance: Instance, error: DatabaseError) -> None:
-    """Write down the statements of the deadlock that an error reports, if it reports one.
+    """If the error is a deadlock, log the statements involved.
 
-    Call this before the victim lets go of its locks, while the others still wait in the same statements.
+    Call this before the victim releases its locks, while the other sessions still wait in the same statements.
     """
     if cycle := cycle_of(error):
         waiters = [

@@ -1,9 +1,9 @@
-"""Statement texts for logs and traces: without their constants, which may be passwords or data about people. PURE.
+"""Redacts the constants, which may be passwords or personal data, from statements for logs and traces. PURE.
 
     ALTER ROLE ann PASSWORD 'secret'   ->   ALTER ROLE ann PASSWORD ...
     SELECT a FROM t WHERE b = 'x'      ->   SELECT a FROM t WHERE b = ?
 
-It also takes texts that are no SQL, as those are logged too.
+It also accepts text that is not valid SQL, because that is logged too.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from typing import Final
 
 from shardforge.sql.parse.lexemes import constants_and_comments
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway
+CALLS_MAY_YIELD = True  # callees may be preempted: parsing and planning yield anyway
 
 SHOWN_MAX: Final = 10_000
-"""The most characters of a text that are shown."""
+"""The maximum number of characters of a statement that are shown."""
 
 _password = re.compile(r"\s*+(?:create|alter)\s++(?:role|user|group)\b.*?\bpassword\b", re.IGNORECASE | re.DOTALL)
 _secret = re.compile(r"password|subscription", re.IGNORECASE)
 
 
 def logged_message(message: str, statement: str) -> str:
-    """An error's message, without the piece of a statement that it quotes if that may be a password."""
+    """Return an error message without the quoted part of the statement, if that may be a password."""
     return message.partition(" at or near ")[0] if _secret.search(statement, 0, SHOWN_MAX) else message
 
 
 def redacted(text: str, length: int = SHOWN_MAX) -> str:
-    """The text with a question mark for each constant, and without comments. It is cut after `length` characters."""
-    return _redacted(text[:SHOWN_MAX], length)  # the cache must not keep texts of megabytes
+    """Replace each constant with a question mark, remove comments, and truncate to `length` characters."""
+    return _redacted(text[:SHOWN_MAX], length)  # the cache must not retain multi-megabyte texts
 
 
 @lru_cache(maxsize=1024)
@@ -42,7 +42,7 @@ def _redacted(text: str, length: int) -> str:
         if kind != "comment":
             found += "?"
         elif start > 0 and not text[start - 1].isspace() and text[end : end + 1].strip():
-            found += " "  # the comment has stood between two words
+            found += " "  # the comment separated two words
         if len(found) >= length:
             break
     found = (found + text[done:])[:length]

@@ -1,7 +1,7 @@
-"""Reserves memory for the messages of logged-in clients, before their bytes are read.
+"""Reserves memory for the messages of logged-in clients before their bytes are read.
 
-Invariant: a message that is not short is read only after the budget has granted the memory of all its copies.
-A message that stalls keeps that memory only while nobody waits for it.
+Invariant: a message longer than `SHORT_BYTES` is read only after the budget has granted the memory for all its copies.
+A stalled message keeps that memory only while no one else is waiting for it.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from shardforge.scheduler.metering import MARGIN_PART, POLL_SECONDS, measured_ro
 from shardforge.server.formats import LARGE_BYTES
 
 COPIES: Final = 4
-"""A message is held as it was received, as its fields, as their decoded values, and as the row that stores them."""
+"""A message is held in four forms: as received, as fields, as decoded values, and as the row that stores them."""
 LONE_COPIES: Final = 3
 """The maximum number of those copies that exist at once. The last one is freed late, which affects the next message."""
 TEXT_COPIES: Final = 7
-"""The text of a statement is also copied by the parser, in one step that the meter cannot stop."""
+"""The parser makes further copies of a statement's text, in one step that the memory meter cannot interrupt."""
 SHORT_BYTES: Final = 64 << 10
-"""A connection may buffer this much without a reservation."""
+"""The bytes that a connection may buffer without a reservation."""
 TRIM_POLLS: Final = 10
 PROGRESS_SECONDS: Final = 1.0
 PROGRESS_BYTES: Final = 32 << 10
 PROGRESS_PART: Final = 200
-"""In each interval, a message must advance by these bytes and by this part of its length."""
+"""In each interval, a message must advance by `PROGRESS_BYTES`, and by its length divided by this number."""
 SLOW_INTERVALS_MAX: Final = 3
-"""A message has stalled after this many slower intervals in a row. One alone may be the fault of the event loop."""
+"""A message has stalled after this many consecutive slow intervals. A single one may be due to the event loop."""
 
 
 class Reservation:
-    """The memory of one connection's messages, or of one call's."""
+    """The memory reserved for the messages of one connection or one call."""
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
@@ -45,18 +45,18 @@ class Reservation:
         self._watch: asyncio.TimerHandle | None = None
 
     def hold(self, size: int) -> bool:
-        """Count `size` bytes of messages that are here. False: no more should be read ahead.
+        """Account for `size` bytes of received messages. Returns False if the caller should stop reading ahead.
 
-        All connections together read ahead by a sixteenth of the limit at most.
+        All connections together read ahead by at most a sixteenth of the limit.
         """
         budget = self._budget
         self._resize(size + self._arriving)
         return budget.messages <= budget.limit // MARGIN_PART
 
     def try_expect(self, length: int, copies: int = COPIES) -> bool:
-        """Reserve for a message of `length` bytes, if there is room now. Raises 53200 if there never will be."""
+        """Reserve memory for a message of `length` bytes if there is room now. Raises 53200 if it can never fit."""
         budget, size = self._budget, length * copies
-        # A sixteenth of the limit gets through whatever the other users hold.
+        # Messages can always use a sixteenth of the limit, regardless of the budget's other users.
         if budget.messages + size > budget.limit // MARGIN_PART and not self._has_room(length, copies):
             return False
         self._arriving += size
@@ -67,13 +67,13 @@ class Reservation:
     def _has_room(self, length: int, copies: int) -> bool:
         budget, measured = self._budget, measured_room()
         margin = budget.limit // MARGIN_PART
-        spare = margin if length > LARGE_BYTES else 0  # a large message must not stop the moderate ones
+        spare = margin if length > LARGE_BYTES else 0  # a large message must not block moderate ones
         needed = length * copies + spare
         if measured is None:
             if needed > budget.room_for_messages:
                 raise self._refusal(length)
             return needed <= budget.free
-        # The accounts count the caches as full. One message at a time may use what the process really has left.
+        # The accounts assume that the caches are full. One message at a time may use the memory that is actually free.
         alone = length * (LONE_COPIES if copies == COPIES else copies)
         if alone > budget.limit - budget.users["program"]():
             raise self._refusal(length)
@@ -82,20 +82,20 @@ class Reservation:
         return needed <= min(budget.free, measured - budget.messages)
 
     async def expect(self, length: int, copies: int = COPIES) -> None:
-        """Reserve for a message of `length` bytes, waiting for others to release memory. Raises 53200."""
+        """Reserve memory for a message of `length` bytes, waiting for others to release some. Raises 53200."""
         with self._budget.awaited():
             for poll in range(int(WAIT_SECONDS / POLL_SECONDS)):
                 if self.try_expect(length, copies):
                     return
                 if poll % TRIM_POLLS == 0 and self._budget.messages <= self._budget.limit // MARGIN_PART:
-                    await asyncio.to_thread(trim)  # no other message is in its way, but freed memory may be
+                    await asyncio.to_thread(trim)  # no other message blocks it, but memory that was freed may
                 await unpatched.sleep(POLL_SECONDS)
         raise self._refusal(length)
 
     def watch(self, length: int, received: Callable[[], int | None], refuse: Callable[[QueryError], None]) -> None:
-        """Call `refuse` if the expected message stalls while others wait for memory.
+        """Call `refuse` if the expected message stalls while others are waiting for memory.
 
-        `received` counts its bytes. It gives None while the node joins a message that is complete.
+        `received` returns the bytes received so far, or None while the node is assembling a complete message.
         """
         loop, step = asyncio.get_running_loop(), max(PROGRESS_BYTES, length // PROGRESS_PART)
 
@@ -113,7 +113,7 @@ class Reservation:
             self._watch = loop.call_later(PROGRESS_SECONDS, check, received() or 0, 0)
 
     def arrived(self) -> None:
-        """The expected message is here. Its memory stays reserved until the next `hold`."""
+        """Record that the expected message has arrived. Its memory stays reserved until the next `hold`."""
         self._budget.arriving -= self._arriving
         self._arriving = 0
         if self._watch is not None:
@@ -121,13 +121,13 @@ class Reservation:
             self._watch = None
 
     def release(self) -> None:
-        """Give everything back."""
+        """Release all reserved memory."""
         self.arrived()
         self._resize(0)
 
     def _resize(self, size: int) -> None:
         margin = self._budget.limit // MARGIN_PART
-        if size > margin:  # one that is admitted by measurement leaves room for the moderate ones too
+        if size > margin:  # a message admitted by measurement also leaves room for moderate ones
             size = min(size, max(self._budget.room_for_messages - margin, margin + 1))
         more, self.size = size - self.size, size
         self._budget.messages += more
@@ -145,5 +145,5 @@ class Reservation:
 
 
 def too_long(maximum: int) -> QueryError:
-    """The error for a message beyond its protocol's limit."""
+    """Return the error for a message that exceeds its protocol's limit."""
     return QueryError(f"the message is longer than the maximum of {maximum} bytes", "54000")

@@ -1,6 +1,6 @@
-"""Finds the columns of a result in its rows, packed (`storage.rows.packing`) or not, and writes their cells. PURE.
+"""Locates a result's columns in its rows, packed (`storage.rows.packing`) or not, and writes their cells. PURE.
 
-This module is written for mypyc. Each protocol puts its own framing around the cells.
+This module is written for mypyc. Each protocol adds its own framing around the cells.
 """
 
 from __future__ import annotations
@@ -22,27 +22,30 @@ Row = tuple[Any, ...]
 
 WRITTEN: Final = object()
 LARGE: Final = object()
-"""The answers of `write_cell` that are not values."""
+"""The sentinels that `write_cell` returns instead of a value."""
 
 
 @final
 class Column:
-    """One column of a result: where rows have it, and how it is written."""
+    """One column of a result: its position in the rows, and how it is written."""
 
     def __init__(self, cell: CellWriter, encode: Encoder, slot: i64, reader: FieldReader | None, place: i64) -> None:
         self.cell = cell
         self.encode = encode
         self.slot: i64 = slot
         self.reader = reader
-        """None where the slot holds the value."""
+        """None if the slot holds the value itself."""
         self.place: i64 = place
         self.stored_type: i64 = -1
-        """Fields of this type are written from their bytes. Older layouts may have another one, or none."""
+        """Fields of this type are written directly from their stored bytes.
+
+        Older layouts may have another type, or no such field.
+        """
         if reader is not None and cell.reads(reader.newest[place].oid):
             self.stored_type = reader.newest[place].oid
 
     def value(self, row: Row) -> object:
-        """Its value in a row."""
+        """Return the column's value in a row."""
         found: object = row[self.slot]
         if self.reader is not None and isinstance(found, bytes):
             return self.reader.value(found, self.place)
@@ -51,7 +54,7 @@ class Column:
 
 @final
 class Columns:
-    """The columns of one result. It remembers where the last packing has them."""
+    """The columns of one result. Their positions in the most recent packing are cached."""
 
     def __init__(self, writers: list[CellWriter], encoders: list[Encoder]) -> None:
         self._plain = [Column(cell, encoders[slot], slot, None, VALUE) for slot, cell in enumerate(writers)]
@@ -59,7 +62,7 @@ class Columns:
         self._packed: list[Column] = []
 
     def of(self, packing: Packing | None) -> list[Column]:
-        """The columns of a batch with this packing."""
+        """Return the columns for a batch with this packing."""
         if packing is None:
             return self._plain
         if packing is not self._packing:
@@ -74,7 +77,7 @@ class Columns:
 def write_cell(out: BytesWriter, row: Row, column: Column) -> object:
     """Append a cell and return WRITTEN, or append nothing and return the value for the column's encoder.
 
-    That is None for NULL. A stored value of over `LARGE_BYTES` is not decoded, and gives LARGE.
+    That value is None for NULL. A stored value larger than `LARGE_BYTES` is not decoded, and LARGE is returned instead.
     """
     value: object = row[column.slot]
     if value is None:
@@ -101,7 +104,7 @@ def write_cell(out: BytesWriter, row: Row, column: Column) -> object:
 
 
 def _write_value(out: BytesWriter, cell: CellWriter, value: object) -> bool:
-    """Write a Python value of a common type. False, perhaps amid writing: it is left to its type's encoder."""
+    """Write a Python value of a common type. Returns False, possibly after partial output, if it needs its encoder."""
     kind = cell.kind
     if kind == cells.OTHER:
         return False

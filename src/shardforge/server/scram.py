@@ -1,9 +1,8 @@
-"""Proof of a password by SCRAM-SHA-256 (RFC 5802, PostgreSQL chapter 55.3): the server's side.
+"""Implements the server side of SCRAM-SHA-256 authentication (RFC 5802, PostgreSQL chapter 55.3).
 
-Over TLS the exchange may be bound to the server's certificate (SCRAM-SHA-256-PLUS), so that nobody stands between.
-
-It is our own because libpq sends an empty user name in it (the start-up packet has the
-real one), which the library scramp refuses. The verifier is PostgreSQL's own text form.
+Over TLS, the exchange can be bound to the server's certificate (SCRAM-SHA-256-PLUS), which prevents a man in the
+middle. The scramp library is not used because it rejects the empty user name that libpq sends (the start-up packet has
+the real one). Verifiers use PostgreSQL's text format.
 """
 
 from __future__ import annotations
@@ -33,10 +32,10 @@ def _hmac(key: bytes, message: str) -> bytes:
 
 
 class ScramExchange:
-    """One server side of the exchange. A role that is unknown or has no password fails only at its end.
+    """The server side of one exchange. For an unknown role, or one without a password, it fails only at the end.
 
-    The `verifiers` share a salt. Without any, no password is right, and `unknown` is shown instead. `binding` is what
-    channel binding compares; where it is empty, only the mechanism without it is offered.
+    The `verifiers` share a salt. If there are none, every password is wrong, and the client is shown `unknown` instead.
+    `binding` is the channel binding data. If it is empty, only the mechanism without channel binding is offered.
     """
 
     def __init__(self, user: str, verifiers: Sequence[Verifier], unknown: Verifier, binding: bytes = b"") -> None:
@@ -46,23 +45,25 @@ class ScramExchange:
         self._binding = binding
         self._binds = False
         self._bound = b""
-        """The bytes that the client has to repeat of its first message, and of the channel."""
+        """The header of the client's first message and the channel binding data, which its final message must
+        repeat.
+        """
         self._nonce = ""
         self._messages = ""
 
     @property
     def mechanisms(self) -> list[str]:
-        """The mechanisms that are offered, the best first."""
+        """The offered mechanisms, best first."""
         return [MECHANISM_PLUS, MECHANISM] if self._binding else [MECHANISM]
 
     def choose(self, mechanism: str) -> None:
-        """The client's choice. Raises NetworkError 08P01."""
+        """Accept the client's choice of mechanism. Raises NetworkError 08P01."""
         if mechanism not in self.mechanisms:
             raise NetworkError("client selected an invalid SASL authentication mechanism", "08P01")
         self._binds = mechanism == MECHANISM_PLUS
 
     def first(self, data: bytes, nonce: str = "") -> bytes:
-        """The answer to the client's first message. `nonce` replaces a random one. Raises NetworkError."""
+        """Return the response to the client's first message. `nonce` overrides the random one. Raises NetworkError."""
         match = _FIRST.fullmatch(_text(data))
         if match is None:
             raise _malformed()
@@ -76,7 +77,7 @@ class ScramExchange:
         return answer.encode()
 
     def _check_binding(self, flag: str) -> None:
-        """Whether what the client says of channel binding fits the mechanism, and nobody kept an offer from it."""
+        """Check that the client's channel binding flag matches the mechanism, and that there was no downgrade."""
         kind = flag.removeprefix("p=")
         if (kind != flag) != self._binds:
             raise _malformed()
@@ -91,7 +92,7 @@ class ScramExchange:
             )
 
     def final(self, data: bytes) -> bytes:
-        """The answer to the client's proof. Raises NetworkError: 28P01 when it is wrong."""
+        """Verify the client's proof and return the response. Raises NetworkError, with 28P01 for a wrong proof."""
         match = _FINAL.fullmatch(_text(data))
         if match is None:
             raise _malformed()

@@ -1,4 +1,4 @@
-"""One address for all who talk to a node: PostgreSQL's clients, gRPC's, and other nodes."""
+"""Serves PostgreSQL clients, gRPC clients and other nodes on a node's single address."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from shardforge.server.sessions import Sessions, shutdown_error
 from shardforge.server.tls import ServerTls
 
 CANCEL = "session.cancel"
-"""Passes on a cancel request: a session's number in `ID_BYTES` bytes, then its secret."""
+"""Forwards a cancel request. The body is the session's process id in `ID_BYTES` bytes, followed by its secret."""
 ID_BYTES = 4
 LAST_WORD_SECONDS = 1.0
-"""How long clients have, at the end of a drain, to read why they are left."""
+"""The time that clients get at the end of a drain to read the error that explains their disconnection."""
 
 
 class Server:
@@ -31,7 +31,7 @@ class Server:
     def __init__(self, config: Config, sessions: Sessions, peers: Endpoint, gateway: Gateway) -> None:
         self.sessions = sessions
         self.connections: dict[Connection, None] = {}
-        """In the order of their arrival, which is the same in each run of a simulation."""
+        """In order of arrival, which is deterministic in a simulation."""
         self._config = config
         self._peers = peers
         self.gateway = gateway
@@ -44,9 +44,9 @@ class Server:
         sessions.cancel_elsewhere = self._cancel_elsewhere
 
     async def listen(self, sockets: Sequence[socket.socket] = (), *, holds_clients: bool = False) -> tuple[str, int]:
-        """Accept clients, at `sockets` if there are any; returns the address. Raises NetworkError when it is in use.
+        """Start accepting clients, on `sockets` if given, and return the address.
 
-        `holds_clients`: see `Listener`.
+        Raises NetworkError if the address is in use. For `holds_clients`, see `Listener`.
         """
         host, port = split_address(self._config.cluster.bind_address)
         self.listener = listener = Listener(self._callers, self.sessions.lobby, STARTUP_SECONDS_MAX)
@@ -57,15 +57,15 @@ class Server:
             raise cannot_listen(host, port, error) from error
 
     def use_tls(self, tls: ServerTls | None) -> None:
-        """Offer this to the clients that connect from now on."""
+        """Use this TLS configuration for new connections."""
         self._tls, self._callers.tls = tls, None if tls is None else tls.context
 
     def client_count(self) -> int:
-        """How many clients are connected, or about to be."""
+        """Return the number of clients that are connected or connecting."""
         return len(self.connections) + (0 if self.listener is None else len(self.listener.arriving))
 
     def connection(self, tls: bool, ticket: Ticket = NO_TICKET) -> Connection:
-        """The protocol for a new client of PostgreSQL. `tls`: its TLS is up already."""
+        """Return the protocol for a new PostgreSQL client. `tls` is whether TLS is already established."""
         return Connection(self.sessions, self.connections, ticket, offered_tls=self._tls, tls=tls)
 
     def _on_cancel(self, _node: NodeId, body: bytes) -> bytes:
@@ -76,13 +76,13 @@ class Server:
         self._peers.tell(node_of_session(process_id), CANCEL, process_id.to_bytes(ID_BYTES, "big") + secret)
 
     async def await_departures(self, seconds: float) -> None:
-        """Return when the clients have closed their connections themselves, or after so long."""
+        """Wait until the clients have closed their connections, or until the timeout."""
         deadline = asyncio.get_running_loop().time() + seconds
         while self.connections and (left := deadline - asyncio.get_running_loop().time()) > 0:
             await asyncio.wait([client.closed for client in self.connections], timeout=left)
 
     async def drain(self, seconds: float) -> None:
-        """Stop accepting, and dismiss the clients."""
+        """Stop accepting connections, and disconnect the clients."""
         if self.listener is not None:
             self.listener.close()
         await self.dismiss_clients(seconds)
@@ -90,7 +90,7 @@ class Server:
             await self.listener.abort()
 
     async def dismiss_clients(self, seconds: float) -> None:
-        """Take no new clients, let running statements end, then close what is left. Other nodes may still connect."""
+        """Refuse new clients, let running statements finish, then close the rest. Other nodes may still connect."""
         if self.listener is not None:
             self.listener.takes_clients = False
         clients = list(self.connections)

@@ -1,8 +1,8 @@
-"""The sessions of one node, below the protocols that clients speak.
+"""Manages the sessions of one node, independently of the client protocols.
 
-A protocol asks here on which instance a client's session runs (`serving`), begins the session (`log_in`), and names the
-client that it belongs to (`clients`), so that others can cancel its statement or end it. When the node ceases to serve,
-`end_incarnation` ends every session that ran on it.
+A protocol gets the database instance for a client from `serving`, starts the session with `log_in`, and registers the
+session's client in `clients`, so that its statement can be cancelled or the session terminated. When the node stops
+serving, `end_incarnation` terminates every session of its instance.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 SERVING_SECONDS = 10.0
-"""How long a client that connects waits for this node to serve."""
+"""How long a connecting client waits for this node to start serving."""
 STATUS_SECONDS = 0.5
-"""How long a caller of the status waits for that, before the last known roles decide its login."""
+"""The same timeout for a status request. After it, the login is checked against the last known roles."""
 LEASE_TICK_SECONDS = 0.1
-"""How often it looks meanwhile whether a lapsed lease has been renewed."""
+"""The interval at which a waiting client checks whether an expired lease has been renewed."""
 SHOWN_CHARACTERS = 200
-"""The log gets this much of a statement that has held the event loop."""
+"""The number of characters that are logged of a statement that has blocked the event loop."""
 
 _STANDBY = {
     "in_hot_standby": "on",
@@ -65,31 +65,31 @@ class Client(Protocol):
     """The owner of a session: a connection, or a gRPC call."""
 
     def interrupt(self, reason: QueryError) -> None:
-        """Cancel the statement that runs now, if one does."""
+        """Cancel the running statement, if there is one."""
         ...
 
     def terminate(self, reason: QueryError | TransactionError) -> None:
-        """End the session, and tell the client why."""
+        """Terminate the session, and send the reason to the client."""
         ...
 
     @property
     def is_running(self) -> bool:
-        """Whether the event loop runs its work at this moment."""
+        """Whether the event loop is currently running this client's work."""
         ...
 
     @property
     def closed(self) -> asyncio.Future[None]:
-        """Done when nothing of its session is left."""
+        """Resolved when the session has been fully cleaned up."""
         ...
 
 
 class FollowerSessions(Protocol):
-    """The sessions that this node answers from its own replicas, with old data (`node.stale_reads`)."""
+    """The sessions that this node serves with stale data from its own replicas (`node.stale_reads`)."""
 
     instance: Instance | None
-    """The instance of follower reads; None while there are none."""
+    """The instance for follower reads, or None while there are none."""
     standby: Instance | None
-    """The instance for all other new sessions, while this node reaches no majority."""
+    """The instance for all other new sessions while this node cannot reach a majority."""
 
     @property
     def follows(self) -> bool:
@@ -98,15 +98,15 @@ class FollowerSessions(Protocol):
 
     @property
     def cut_off(self) -> bool:
-        """Whether no controller is heard."""
+        """Whether the node has lost contact with the controller."""
         ...
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
-        """The settings of a role's sessions in a database, as far as this node can tell without waiting."""
+        """Return the default settings of a role in a database, as far as this node knows them without waiting."""
         ...
 
     async def ready(self, level: str, least: int = 1) -> Instance | None:
-        """The instance for a session of that level; None where this node has nothing for it."""
+        """Return the instance for a session at this consistency level, or None if this node cannot serve it."""
         ...
 
 
@@ -134,25 +134,25 @@ class Sessions:
         self.stopping = False
         """Whether this node is about to stop, and wants no new clients."""
         self.instance: Instance | None = None
-        """The instance that sessions run on; None while this node does not serve."""
+        """The instance that sessions run on, or None while this node is not serving."""
         self.stale_reads: FollowerSessions | None = None
         self.refusal: Callable[[], str] = lambda: ""
-        """Says why this node will not serve soon, if it knows that."""
+        """Returns the reason why this node will not serve soon, if one is known."""
         self.sickness: Callable[[], str] = lambda: ""
-        """Says why clients are better off at another node, although this one serves them."""
+        """Returns the reason why clients should prefer another node, although this one still serves them."""
         self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
-        """Passes a cancel request on to the node that has the session."""
+        """Forwards a cancel request to the node that has the session."""
         self.end_direct_work: Callable[[Instance], list[asyncio.Future[Any]]] = lambda instance: []
         """Cancels the tasks that use an instance without a client, as the simulator's do, and returns them."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
         self.serving_seconds = SERVING_SECONDS
         self._served: asyncio.Future[None] | None = None
-        """Done when this node next begins to serve; None while nobody waits for that."""
+        """Resolved when this node next starts serving. None while there are no waiters."""
         self._login_key = b""
         self._interim_login_key = token_bytes(KEY_BYTES)
         self._ended: Instance | None = None
-        """The last incarnation's instance, until the next one serves. Only logins read it."""
+        """The instance of the previous incarnation, until the next one serves. Only logins read it."""
         self._lock_waits = LockWaitLog()
         self._siblings = siblings
         if siblings is not None:
@@ -160,13 +160,13 @@ class Sessions:
 
     @property
     def config(self) -> Config:
-        """The configuration that is in force now."""
+        """The current configuration."""
         return self.live.now
 
-    # ---- who serves ------------------------------------------------------------------------------
+    # ---- the serving instance --------------------------------------------------------------------
 
     def serve(self, instance: Instance) -> None:
-        """Let sessions begin."""
+        """Start serving sessions on an instance."""
         self.instance, self._ended = instance, None
         self._attach(instance)
         if self._siblings is not None and isinstance(instance.store, Store):
@@ -176,7 +176,7 @@ class Sessions:
             served.set_result(None)
 
     def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
-        """Refuse new clients at once whenever `refusal` gives a reason, and be unready while `sickness` does."""
+        """Refuse new clients while `refusal` returns a reason, and report not ready while `sickness` returns one."""
         self.refusal, self.sickness = refusal, sickness
 
     def _attach(self, instance: Instance) -> None:
@@ -187,26 +187,27 @@ class Sessions:
 
     @property
     def ready(self) -> bool:
-        """Whether new clients should come here."""
+        """Whether new clients should be routed to this node."""
         if self.instance is None or lacks_rules(self.instance):
             return False
         return self.serves and not self.stopping and not self.sickness()
 
     @property
     def serves(self) -> bool:
-        """Whether this node serves, and not only stale reads."""
+        """Whether this node serves all statements, and not only stale reads."""
         return self.instance is not None and self.instance.store.coordinator.holds_lease()
 
     @property
     def instances(self) -> list[Instance]:
-        """The instances that sessions run on: the one that serves, and those of stale reads."""
+        """The instances that sessions run on: the serving one, and those for stale reads."""
         stale = () if self.stale_reads is None else (self.stale_reads.instance, self.stale_reads.standby)
         return [one for one in (self.instance, *stale) if one is not None]
 
     async def serving(self, seconds: float | None = None) -> Instance:
-        """The instance, awaited for a while if this node does not serve yet. Raises ConsensusError 57P03.
+        """Return the instance, waiting for a while if this node is not serving yet. Raises ConsensusError 57P03.
 
-        Without its lease a node admits clients only to stale reads: the others may have changed roles and passwords.
+        Without its lease, a node admits clients only to stale reads, because other nodes may have changed roles and
+        passwords.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (seconds or self.serving_seconds)
@@ -225,7 +226,10 @@ class Sessions:
             await asyncio.wait([self._served], timeout=min(LEASE_TICK_SECONDS, deadline - loop.time()))
 
     async def for_status(self) -> Instance:
-        """The instance whose roles may see the status, which is needed most without a majority. Raises 57P03."""
+        """Return the instance whose roles authorize a status request, which must work without a majority.
+
+        Raises 57P03.
+        """
         with suppress(ConsensusError):
             return await self.serving(STATUS_SECONDS)
         return self._last_known() or await self.serving()
@@ -245,15 +249,15 @@ class Sessions:
 
     @property
     def lacks_roles(self) -> bool:
-        """Whether this node cannot check a login yet, because it has had no majority since its start."""
+        """Whether this node cannot check logins yet, because it has not reached a majority since it started."""
         return self._last_known() is None
 
     async def await_roles(self, seconds: float) -> None:
-        """Wait until a node that has just started can tell whom it `trusts`. Raises ConsensusError 57P03."""
+        """Wait until a newly started node has read the roles that `trusts` needs. Raises ConsensusError 57P03."""
         if self.lacks_roles:
             await self.serving(seconds)
 
-    # ---- beginning -------------------------------------------------------------------------------
+    # ---- starting sessions -----------------------------------------------------------------------
 
     async def log_in(
         self,
@@ -264,9 +268,9 @@ class Sessions:
         secret: bytes = b"",
         idle: Session | None = None,
     ) -> Session:
-        """As `begin`, once no DROP or RENAME of the database is under way, and with the limits of the whole cluster.
+        """Like `begin`, but waits for any DROP or RENAME of the database, and enforces the cluster-wide limits.
 
-        At a limit, the idle connections of Python clients make room.
+        At a connection limit, the idle connections of Python clients are closed to make room.
         """
         try:
             return await self._log_in(instance, role, attempt, given, secret, idle)
@@ -279,7 +283,7 @@ class Sessions:
         return await self._log_in(instance, role, attempt, given, secret, idle)
 
     def _spare_for(self, instance: Instance, attempt: Attempt) -> list[Client]:
-        """The idle connections that count against one of this login's limits."""
+        """Return the idle connections that count against one of this login's limits."""
         role, database = instance.catalog.role_named(attempt.user), instance.catalog.database_named(attempt.database)
         is_full = self._is_full()
         by_role = attempt.user if role is not None and role.connection_limit >= 0 else None
@@ -313,11 +317,11 @@ class Sessions:
         secret: bytes = b"",
         idle: Session | None = None,
     ) -> Session:
-        """A session for a user who has proved to be one. `given`: the settings that the client asks for.
+        """Start a session for an authenticated user. `given` are the settings that the client requests.
 
-        `idle` is a suspended session of this instance that began with the same `given`. It passes the same checks as a
-        new one, and is resumed unless its role, its database or the configuration has changed.
-        Raises DatabaseError when there can be none.
+        `idle` is a suspended session of this instance that started with the same `given`. It goes through the same
+        checks as a new session, and is resumed unless its role, its database or the configuration has changed. Raises
+        DatabaseError if the session is refused.
         """
         origin, user, database = attempt
         if not any(instance is one for one in self.instances):
@@ -358,7 +362,10 @@ class Sessions:
     def _settings_for(
         self, instance: Instance, role: Role, origin: Origin, own: Mapping[str, str], given: Mapping[str, str]
     ) -> Settings:
-        """A new session's settings: those `given` by its client, over its role's `own`, over the cluster's."""
+        """Return a new session's settings.
+
+        The client's `given` override the role's `own`, which override the cluster's.
+        """
         inherited = defaults_of(self.live)
         chosen = {
             "session_authorization": role.name,
@@ -377,9 +384,9 @@ class Sessions:
         return settings
 
     async def _admit(self, session: Session, role: Role | None) -> None:
-        """Remove a session that has just begun, and raise 53300, if its role or database has too many in the cluster.
+        """Remove a new session and raise 53300 if its role or database exceeds its cluster-wide connection limit.
 
-        It counts itself, so two that come to different nodes at once cannot both take the last place.
+        The count includes the new session, so two concurrent logins on different nodes cannot both take the last slot.
         """
         if role is None or role.superuser:
             return
@@ -403,7 +410,7 @@ class Sessions:
         return elsewhere + sum([len(one.sessions) for one in self.instances]) >= self.config.sql.max_connections
 
     def _check_room(self, role: Role) -> None:
-        """Raises 53300 at max_connections. A few superusers get in beyond it, so that they can end other sessions."""
+        """Raise 53300 at max_connections. A few superusers may exceed it, so that they can terminate other sessions."""
         if not self._is_full():
             return
         limits = self.config.sql
@@ -414,24 +421,24 @@ class Sessions:
             raise NetworkError("sorry, too many clients already", "53300")
 
     async def login_key(self, instance: Instance) -> bytes:
-        """The cluster's key for what clients are shown of passwords."""
+        """Return the cluster's key for deriving the password data that clients are shown."""
         if not self._login_key:
             if not (instance.is_stale or self.serves):  # reading it needs a majority
                 return self._interim_login_key
             self._login_key = await login_key(instance.store.coordinator, writes=not instance.is_stale)
         return self._login_key
 
-    # ---- ending ----------------------------------------------------------------------------------
+    # ---- ending sessions -------------------------------------------------------------------------
 
     async def end_incarnation(self, reason: TransactionError) -> None:
-        """End every session of the instance that served, telling its client why."""
+        """Terminate every session of the serving instance, and send the reason to its client."""
         instance, self.instance = self.instance, None
         if instance is not None:
             self._ended = instance
             await self.end_sessions(instance, reason)
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
-        """End every session of an instance, telling its client why."""
+        """Terminate every session of an instance, and send the reason to its client."""
         clients = self._clients_of(instance)
         closing = self.end_direct_work(instance) + [client.closed for client in clients]
         for client in clients:
@@ -451,12 +458,12 @@ class Sessions:
         return [client for session, client in self.clients.items() if session.instance is instance]
 
     def cancel(self, process_id: int, secret: bytes) -> None:
-        """Carry out a cancel request. Behind a load balancer it may come to any node."""
+        """Handle a cancel request. Behind a load balancer, it may arrive at any node."""
         if not self.cancel_here(process_id, secret):
             self.cancel_elsewhere(process_id, secret)
 
     def cancel_here(self, process_id: int, secret: bytes) -> bool:
-        """End a session's statement, if the secret is right; False when this node has no such session."""
+        """Cancel a session's statement if the secret matches. Returns False if this node has no such session."""
         for instance in self.instances:
             session = instance.sessions.get(process_id)
             if session is not None and session.secret and hmac.compare_digest(session.secret, secret):
@@ -465,14 +472,17 @@ class Sessions:
         return False
 
     def running_statement(self) -> str:
-        """The statement that the event loop runs at this moment, for the log. Any thread may ask."""
+        """Describe the statement that the event loop is currently running, for the log.
+
+        Safe to call from any thread.
+        """
         for session, client in self.clients.copy().items():
             if client.is_running:
                 return f"process {session.process_id}: {redacted(session.query)[:SHOWN_CHARACTERS]!r}"
         return ""
 
     def interrupt_session(self, session: Process, terminate: bool) -> bool:  # a callback
-        """Cancel what a session runs, or end it; False when it has no client that could be told."""
+        """Cancel a session's statement, or terminate the session. Returns False if it has no client."""
         client = self._client_of(session)
         if client is None:
             return False
@@ -484,7 +494,7 @@ class Sessions:
 
 
 async def _until_open(catalog: CatalogStore, name: str) -> None:
-    """Return at a moment in which nobody drops or renames the database. Who begins that later counts the session."""
+    """Wait until no DROP or RENAME of the database is in progress. One that starts later will see the session."""
     if catalog.has_pending_ddl():
         await catalog.catch_up()
     owner, locked = LockOwner(), 0
@@ -498,7 +508,7 @@ async def _until_open(catalog: CatalogStore, name: str) -> None:
 
 
 def _become(session: Session, role: str) -> None:
-    """SET ROLE at a session's beginning. Raises what it raises; the session has then ended."""
+    """Run SET ROLE at the start of a session. If that fails, the session is removed and the error is raised."""
     try:
         session.settings.set(ROLE, role)
         session.settings.end_transaction(committed=True)
@@ -508,7 +518,7 @@ def _become(session: Session, role: str) -> None:
 
 
 def shutdown_error() -> QueryError:
-    """57P01: the node stops, or somebody has terminated the session."""
+    """Return error 57P01, for a node that is stopping or a session that was terminated."""
     return QueryError("terminating connection due to administrator command", "57P01")
 
 

@@ -1,7 +1,7 @@
-"""What the processes of a machine know of each other without a message, in memory that they share.
+"""Shares counters between the processes of a machine through shared memory.
 
-The parent makes the memory before it forks. Each process writes only its own numbers, and the parent only those of a
-process that has ended, so there is no lock that a killed process could keep.
+The parent allocates the memory before it forks. Each process writes only its own counters, and the parent writes only
+those of a process that has exited. So there is no lock that a killed process could leave held.
 """
 
 from __future__ import annotations
@@ -14,53 +14,53 @@ from shardforge.ports import MachineMemory
 from shardforge.shard.copies.boards import PAGE_BYTES
 
 ORDERED_PROCESSORS = ("x86_64", "amd64")
-"""Their cores see each other's writes in order. Others need barriers, which Python cannot set."""
+"""On these processors, cores see each other's writes in order. Others need memory barriers, which Python lacks."""
 
 _FIELDS = 4
 _SESSIONS, _INCARNATION, _NODE, _METRICS_PORT = range(_FIELDS)
 
 
 class Siblings:
-    """The machine's processes, as one of them sees them."""
+    """One process's view of the machine's processes."""
 
     def __init__(self, numbers: memoryview, place: int, pages: Sequence[memoryview] = ()) -> None:
         self.memory = MachineMemory(pages, place) if pages else None
-        """The pages by which the processes read each other's replicas, if they can."""
+        """The shared pages through which the processes read each other's replicas. None if that is not supported."""
         self._all = numbers
         self._own = numbers[place * _FIELDS : (place + 1) * _FIELDS]
 
     @classmethod
     def for_each_of(cls, count: int) -> Sequence[Siblings]:
-        """The views of `count` processes, in new memory."""
+        """Allocate the shared memory, and return a view for each of `count` processes."""
         numbers = memoryview(mmap.mmap(-1, count * _FIELDS * 8)).cast("q")
         shares = count > 1 and platform.machine().lower() in ORDERED_PROCESSORS
-        # Memory without a name takes no room in /dev/shm, and no process but a fork can reach it.
+        # Anonymous memory takes no space in /dev/shm, and only forked processes can access it.
         pages = [memoryview(mmap.mmap(-1, PAGE_BYTES)) for _ in range(count if shares else 0)]
         return [cls(numbers, place, pages) for place in range(count)]
 
     def note_sessions(self, count: int) -> None:
-        """Note how many sessions this process has."""
+        """Publish this process's session count."""
         self._own[_SESSIONS] = count
 
     def other_sessions(self) -> int:
-        """How many sessions the other processes have."""
+        """Return the total session count of the other processes."""
         return sum(self._all[_SESSIONS::_FIELDS]) - self._own[_SESSIONS]
 
     def note_incarnation(self, incarnation: int) -> None:
-        """Note the number under which this process is in the cluster's roster."""
+        """Publish this process's incarnation in the cluster's roster."""
         self._own[_INCARNATION] = incarnation
 
     def note_metrics_port(self, node: int, port: int) -> None:
-        """Note where a further process answers for its metrics."""
+        """Publish the port on which an additional process serves its metrics."""
         self._own[_NODE], self._own[_METRICS_PORT] = node, port
 
     def metrics_ports(self) -> dict[int, int]:
-        """The ports that were noted, by node."""
+        """Return the published metrics ports, by node."""
         pairs = zip(self._all[_NODE::_FIELDS], self._all[_METRICS_PORT::_FIELDS], strict=True)
         return {node: port for node, port in pairs if port}
 
     def ended(self) -> int:
-        """Free the sessions of this process, which has ended; its number in the roster, or 0."""
+        """Clear the counters of this process, which has exited, and return its incarnation, or 0."""
         incarnation = self._own[_INCARNATION]
         self._own[_SESSIONS] = self._own[_INCARNATION] = 0
         return incarnation

@@ -1,4 +1,4 @@
-"""The metrics, the tallies and the log of statements, whichever protocol they came by."""
+"""Records the metrics, statistics and log entries of statements, for all protocols."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _DEFINING: Final = (
     *("create", "alter", "drop", "grant", "rename", "comment", "define", "reassign", "refresh", "cluster"),
     *("indexstmt", "viewstmt", "rulestmt", "compositetypestmt", "selectstmt"),
 )
-"""The beginnings of the kinds that log_statement calls ddl. A "selectstmt" is SELECT INTO."""
+"""The prefixes of the statement kinds that log_statement treats as ddl. A "selectstmt" is SELECT INTO."""
 _MODIFYING: Final = ("insert", "update", "delete", "merge", "truncate")
 
 error_log = logging.getLogger("shardforge.error")
@@ -34,7 +34,10 @@ _STANDARD_STATES = standard_states()
 
 
 class StatementLog:
-    """Metrics, spans, statements and errors. Constants get only into a tally's example, which is never shown."""
+    """Records metrics, spans, statements and errors.
+
+    Constants appear only in a tally's example, which is never shown.
+    """
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self.telemetry = telemetry
@@ -42,12 +45,13 @@ class StatementLog:
         self._clock = clock
 
     def done(self, session: Session, prepared: Prepared, seconds: float, tag: str, traceparent: str = "") -> None:
-        """Count a statement, and write it down if it is slow or log_statement asks for it."""
+        """Count a statement, and log it if it is slow or log_statement requires it."""
         kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
         session.note_answer(prepared)
-        # The statement is answered, so the work on its text must not be declined: it would be answered again.
+        # The response has been sent, so the work on the text must not bail out to the general path, which would respond
+        # again.
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = run_to_end(self._tally, session, prepared)
@@ -60,7 +64,7 @@ class StatementLog:
             run_to_end(_write, "slow statement" if slow else "statement", session, kind, prepared.text, took)
 
     def _record(self, tracing: Tracing, session: Session, kind: str, start_us: int, sqlstate: str) -> None:
-        parent, end_us = tracing.parent, self._clock.wall_us()  # other statements may end while the text is redacted
+        parent, end_us = tracing.parent, self._clock.wall_us()  # other statements may finish during the redaction
         text = run_to_end(redacted, session.query)
         tracing.record(Span(kind, text, 1000 * start_us, 1000 * end_us, sqlstate, parent))
 
@@ -72,7 +76,7 @@ class StatementLog:
         way = ways.ORDINARY if counted.executable is None else counted.executable.way
         tally.by_key = way in (ways.READ_BY_KEY, ways.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
-        if counted is prepared or planned.miss or tally.example is None:  # each run of an EXECUTE comes here
+        if counted is prepared or planned.miss or tally.example is None:  # each run of an EXECUTE gets here
             example = example_of(session, counted)
             if example is not None:
                 self.telemetry.statements.keep_example(tally, example)
@@ -84,10 +88,10 @@ class StatementLog:
         return tally
 
     def failed(self, session: Session, kind: str, error: DatabaseError, traceparent: str = "") -> None:
-        """Count a statement that failed, and write down why."""
+        """Count a failed statement, and log its error."""
         self.telemetry.statement_failed(kind, error.sqlstate, is_standard=error.sqlstate in _STANDARD_STATES)
         session.count_failure(error)
-        session.take_keys_read()  # or the next statement would get them
+        session.take_keys_read()  # else they would be attributed to the next statement
         if session.state == "active":
             session.worked(max(self._clock.wall_us() - session.state_us, 0))
         if self.tracing is not None and self.tracing.samples(session.query, traceparent):
@@ -97,7 +101,7 @@ class StatementLog:
         self.error(error, session)
 
     def error(self, error: DatabaseError, who: Any) -> None:
-        """Write an error down with the words that the client gets. `who`: a session, or what is known of a client."""
+        """Log an error with the message that the client receives. `who` is a session, or what is known of a client."""
         severe, origin = error.reaction is Reaction.INTERNAL, getattr(who, "origin", None)
         error_log.log(
             logging.ERROR if severe else logging.WARNING,
@@ -118,7 +122,7 @@ class StatementLog:
 
 
 def _executed(session: Session, prepared: Prepared) -> Prepared:
-    """The statement that an EXECUTE runs; any other itself."""
+    """Return the statement that an EXECUTE runs. Any other statement is returned unchanged."""
     if prepared.kind != "executestmt":
         return prepared
     return session.prepared.get(prepared.node["ExecuteStmt"]["name"], prepared)

@@ -1,4 +1,4 @@
-"""The text and the id under which pg_stat_statements counts a statement. Neither tells of its constants."""
+"""Computes the text and the id under which pg_stat_statements counts a statement. Neither reveals constants."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from shardforge.server.redaction import SHOWN_MAX, redacted
 from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.parse.libpg_query import normalize
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway
+CALLS_MAY_YIELD = True  # callees may be preempted: parsing and planning yield anyway
 
 _BEGINNING: Final = 2000
-"""A text beyond `SHOWN_MAX` is known by this many characters."""
+"""A text longer than `SHOWN_MAX` is identified by this many leading characters."""
 _TOKEN: Final = re.compile(r'("(?:[^"]|"")*+")|([\w$]++|[^\s;])')
-"""A quoted name, or a word or sign, of a text that has neither constants nor comments."""
+"""Matches a quoted name, a word or a symbol in a text without constants and comments."""
 
 
 def counted_as(text: str, *, planned: bool) -> tuple[int, str]:
-    """The id and the text. A `planned` statement gets $1, $2 for its constants, as in PostgreSQL."""
+    """Return the id and the text. In a `planned` statement, constants become $1, $2, as in PostgreSQL."""
     return _counted_as(text[:SHOWN_MAX], planned and len(text) <= SHOWN_MAX, len(text) > SHOWN_MAX)
 
 

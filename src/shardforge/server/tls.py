@@ -1,6 +1,6 @@
-"""A node's certificates: its contexts for clients and for other nodes, and what is wrong with them.
+"""Loads and validates a node's certificates, and builds its TLS contexts for clients and for other nodes.
 
-Between nodes TLS is mutual: each proves with its certificate, signed by the nodes' own authority, that it is one.
+TLS between nodes is mutual: each node proves that it is one with a certificate signed by the nodes' own CA.
 """
 
 from __future__ import annotations
@@ -23,32 +23,32 @@ from shardforge.scheduler.waiting import settle
 from shardforge.server.listener import ALPN, clients_end
 
 PeerContexts = tuple[ssl.SSLContext, ssl.SSLContext]
-"""For accepting, and for dialling."""
+"""The contexts for accepting and for dialling."""
 
 _PEM: Final = re.compile(rf"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", re.DOTALL)
 _FLIGHTS: Final = 3
 
 
 class ServerTls(NamedTuple):
-    """TLS as this node offers it to clients."""
+    """The TLS configuration that this node offers to clients."""
 
     context: ssl.SSLContext
     binding: bytes
-    """The value that channel binding compares; empty: clients cannot bind."""
+    """The channel binding data. Empty if clients cannot use channel binding."""
 
 
 class Certificates(NamedTuple):
-    """What the configured files held at one moment."""
+    """The contents of the configured certificate files at the time they were read."""
 
     clients: ServerTls | None = None
     peers: PeerContexts | None = None
     expiries: Mapping[str, datetime] = {}
-    """By the key that names the file."""
+    """Keyed by the setting that names the file."""
     web: ssl.SSLContext | None = None
-    """For browsers, which would ask their users for a certificate if one were optional."""
+    """The context for browsers, which would prompt their users for a certificate if one were optional."""
 
     def problem(self, now_us: int, host: str | None = None) -> str:
-        """Why others will refuse this node, which they dial at `host`; "" if they will not."""
+        """Return the reason why others will reject this node when they dial it at `host`, or an empty string."""
         for key, end in self.expiries.items():
             if end <= datetime.fromtimestamp(now_us / 1e6, UTC):
                 return f"security.{key} has expired on {end:%Y-%m-%d %H:%M} UTC"
@@ -57,19 +57,19 @@ class Certificates(NamedTuple):
 
 
 def read_certificates(security: SecurityConfig) -> Certificates:
-    """The configured TLS. Raises NetworkError F0000 when the files cannot be used."""
+    """Load the configured certificates. Raises NetworkError F0000 if the files cannot be used."""
     if not security.tls_certificate:
         return Certificates()
     files = {key: getattr(security, key) for key in ("tls_certificate", "tls_ca", "tls_client_ca")}
     chains = {key: _chain(key, file) for key, file in files.items() if file}
     if not set(chains.get("tls_ca", ())).isdisjoint(chains.get("tls_client_ca", ())):
-        why = "with a certificate of that authority, a client could speak as a node"
+        why = "with a certificate of that authority, a client could impersonate a node"
         raise NetworkError(f"security.tls_client_ca must be another authority than security.tls_ca: {why}", "F0000")
     context = _context(ssl.PROTOCOL_TLS_SERVER, security, security.tls_client_ca, ssl.CERT_OPTIONAL)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(list(ALPN))
     expiries = {
-        # A file has several authorities while one replaces the other.
+        # A file contains several CAs during a rotation.
         key: (min if key == "tls_certificate" else max)(Certificate.load(one).not_valid_after for one in chain)
         for key, chain in chains.items()
     }
@@ -78,7 +78,7 @@ def read_certificates(security: SecurityConfig) -> Certificates:
 
 
 def peer_contexts(security: SecurityConfig) -> PeerContexts | None:
-    """None without security.tls_ca. Raises NetworkError F0000."""
+    """Return the contexts for other nodes, or None without security.tls_ca. Raises NetworkError F0000."""
     if not security.tls_ca:
         return None
     accepting = _context(ssl.PROTOCOL_TLS_SERVER, security, security.tls_ca)
@@ -92,7 +92,7 @@ def _context(
 ) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     try:
-        context.load_cert_chain(security.tls_certificate, security.tls_key, password=b"")  # never a prompt
+        context.load_cert_chain(security.tls_certificate, security.tls_key, password=b"")  # never prompt
     except OSError as error:
         files = f"security.tls_certificate = {security.tls_certificate!r}, security.tls_key = {security.tls_key!r}"
         raise NetworkError(f"{files}: cannot be used: {error}", "F0000") from error
@@ -117,7 +117,7 @@ def _chain(key: str, file: str) -> list[bytes]:
 
 
 def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
-    """Shake hands with ourselves in memory. The other side only closes the connection, and cannot tell us why."""
+    """Run a handshake with ourselves in memory. A real peer would only close the connection, without a reason."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     accepting, dialling = contexts
     dialling.check_hostname = host is not None
@@ -136,7 +136,7 @@ def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
 
 
 def tls_failure(error: OSError) -> str:
-    """Why a handshake has failed, in words."""
+    """Describe why a handshake failed."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate is refused: {error.verify_message.rstrip('.')}"
     if isinstance(error, ssl.SSLError) and error.reason:
@@ -145,9 +145,9 @@ def tls_failure(error: OSError) -> str:
 
 
 def binding_of(certificate: bytes) -> bytes:
-    """The channel binding of type tls-server-end-point (RFC 5929) for a certificate in DER form.
+    """Return the tls-server-end-point channel binding data (RFC 5929) for a certificate in DER form.
 
-    Empty where the certificate's signature names no hash (Ed25519): clients cannot tell what to compare either.
+    It is empty if the certificate's signature has no hash algorithm (Ed25519), since clients cannot compute it either.
     """
     try:
         algorithm = Certificate.load(certificate, strict=True)["signature_algorithm"]
@@ -160,14 +160,14 @@ def binding_of(certificate: bytes) -> bytes:
 
 
 async def until_readable(transport: asyncio.Transport) -> None:
-    """Pause a transport, and return when its socket has input, which stays unread for a handshake. Raises OSError.
+    """Pause a transport, and wait until its socket has input, which stays unread for a handshake. Raises OSError.
 
-    The wait takes a second descriptor. It is skipped if only those of the shards are left.
+    The wait needs a second descriptor. It is skipped if only the descriptors reserved for the shards are left.
     """
     transport.pause_reading()
     loop = asyncio.get_running_loop()
     readable: asyncio.Future[None] = loop.create_future()
-    descriptor = os.dup(transport.get_extra_info("socket").fileno())  # a loop watches no descriptor of a transport
+    descriptor = os.dup(transport.get_extra_info("socket").fileno())  # a loop cannot watch a transport's descriptor
     try:
         if descriptor < clients_end():
             loop.add_reader(descriptor, settle, readable, None)

@@ -379,7 +379,7 @@ class SimNetwork(Endpoint):
         coming.add_done_callback(partial(self._answered, number, call))
 
     def _answered(self, number: int, call: _Call, answer: asyncio.Future[bytes]) -> None:
-        given_up = NetworkError("the call was given up there", "08006")
+        given_up = NetworkError("the call was cancelled on the other node", "08006")
         outcome = given_up if answer.cancelled() else answer.exception() or answer.result()
         if self._answering.pop(number, None) is not None:
             self._tell(call, outcome)

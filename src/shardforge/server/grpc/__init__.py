@@ -1,8 +1,8 @@
-"""This package serves the public gRPC API.
+"""Serves the public gRPC API.
 
-The listener hands connections to `gateway`, which loads gRPC when the first one comes. `service` answers the calls.
+The listener hands connections to `gateway`, which loads gRPC when the first one arrives. `service` handles the calls.
 
-Invariant: each call that runs statements logs in, and finds nothing of an earlier call in its session.
+Invariant: every call that runs statements logs in, and sees no session state from an earlier call.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client

@@ -1,4 +1,4 @@
-"""The credentials in the metadata of a call."""
+"""Parses the credentials in the metadata of a gRPC call."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ class Credentials(NamedTuple):
     user: str
     password: str | None
     signature: str | None = None
-    """Of a token, which replaces the password."""
+    """The signature of a token, which replaces the password."""
 
 
 def token_of(user: str, signature: str) -> str:
-    """The token that `credentials_in` reads."""
+    """Encode a token in the form that `credentials_in` parses."""
     return base64.b64encode(f"{user}:{signature}".encode()).decode()
 
 
 def credentials_in(metadata: Iterable[tuple[str, str | bytes]]) -> Credentials:
-    """The user that a call's metadata names. Raises NetworkError 28000."""
+    """Parse the credentials in a call's metadata. Raises NetworkError 28000."""
     given = [value for name, value in metadata if name == AUTHORIZATION]
     if not given:
         return Credentials(SUPERUSER, None)
@@ -38,7 +38,7 @@ def credentials_in(metadata: Iterable[tuple[str, str | bytes]]) -> Credentials:
     try:
         text = base64.b64decode(encoded.strip(), validate=True).decode()
     except ValueError:
-        raise _malformed("it is not base64 of a text") from None
+        raise _malformed("it is not base64-encoded text") from None
     if scheme.lower() == "bearer":
         user, _, signature = text.rpartition(":")
         found = Credentials(user, None, signature)

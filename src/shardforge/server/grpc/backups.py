@@ -1,4 +1,4 @@
-"""Backups and restores, whole and in the steps that they are made of, for superusers: messages to calls and back."""
+"""Implements the gRPC calls for backups and restores, both complete ones and their steps. Superusers only."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Call = Callable[[LocalCluster, bytes], Awaitable[bytes]]
 
 
 class BackupCalls:
-    """Answers the calls about backups, at whichever node is asked."""
+    """Handles the backup calls. Any node can serve them."""
 
     def __init__(self) -> None:
         self._cluster: LocalCluster | None = None
@@ -52,7 +52,7 @@ class BackupCalls:
             check_superuser(caller, "make or restore a backup")
             if self._cluster is None or self._cluster.instance is not instance:
                 self._cluster = LocalCluster(instance)
-            keep_freed()  # each page is copied several times on its way
+            keep_freed()  # each page is copied several times in transit
             return await call(self._cluster, data)
 
         return answered
@@ -75,7 +75,7 @@ async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
     _check_writable(cluster)
     request = read(pb.RestoreBackupRequest, data)
     if request.table and not request.database:
-        raise QueryError("a table is restored into its database: name that, too", "22023")
+        raise QueryError("to restore a table, specify its database too", "22023")
     archive = await _archive(request.destination, request.key)
     at, within_us = await moment_of(archive, request.to.ToDatetime(tzinfo=UTC) if request.HasField("to") else None)
     wanted = Selection(request.database, request.table, request.new_name)
@@ -87,7 +87,7 @@ async def _archive(destination: str, key: bytes, *, create: bool = False) -> Arc
     from shardforge.backup.place import StoredPlace  # few nodes need its library
 
     if not destination:
-        raise QueryError("a call about backups has a destination", "22023")
+        raise QueryError("a backup call requires a destination", "22023")
     return await Archive.open(StoredPlace(destination, create=create), key or None, create=create)
 
 
@@ -204,7 +204,7 @@ async def _finish_restore(cluster: LocalCluster, data: bytes) -> bytes:
 
 
 def _check_writable(cluster: LocalCluster) -> None:
-    """Refuse early what the restore's last commit would be refused for. Raises: 25006."""
+    """Raise 25006 early if the restore's final commit would be refused."""
     gate = cluster.instance.store.coordinator.write_gate
     if gate.is_shut:
         raise gate.refusal("a restore")
@@ -212,7 +212,7 @@ def _check_writable(cluster: LocalCluster) -> None:
 
 def _name(given: str) -> str:
     if not given or len(given) > 100 or not given.isascii() or not given.isprintable():
-        raise QueryError("a backup's name has 1 to 100 printable ASCII characters", "22023")
+        raise QueryError("a backup name must have 1 to 100 printable ASCII characters", "22023")
     return given
 
 

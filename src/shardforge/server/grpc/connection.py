@@ -1,7 +1,8 @@
-"""A client's gRPC connection, and the memory that grpcio holds for its calls.
+"""Tracks a client's gRPC connection, and accounts for the memory that grpcio holds for its calls.
 
-The connection's ticket pays for that until the first call has logged in, and the node's budget afterwards. A
-connection that neither has room for is closed. Flow control keeps a message out of memory until its handler reads it.
+That memory is charged to the connection's lobby ticket until the first call has logged in, and to the node's budget
+afterwards. If there is no room, the connection is closed. Flow control keeps a message out of memory until its handler
+reads it.
 """
 
 from __future__ import annotations
@@ -27,35 +28,35 @@ if TYPE_CHECKING:
 
 STREAMS_MAX: Final = 100
 CALL_BYTES: Final = 48 << 10
-"""A call's objects in grpcio and here, with headers of the maximum size."""
+"""The memory of a call's objects in grpcio and here, with headers of the maximum size."""
 ANNOUNCEMENT_BYTES: Final = 128
 PREPAID_BYTES: Final = GRPC_BYTES // 2
-"""A connection's ticket includes this for calls, so that a first call always fits."""
+"""The part of a connection's ticket that is set aside for calls, so that the first call always fits."""
 
 log = logging.getLogger("shardforge.grpc")
 
 
 class Stream:
-    """One call, as its frames show it."""
+    """One call, as observed in the HTTP/2 frames."""
 
     def __init__(self, connection: Connection, number: int) -> None:
         self.connection = connection
         self.number = number
         self.tag = secrets.token_hex(8)
-        """It cannot be guessed, so a client cannot pass a call off as another one."""
+        """Unguessable, so that a client cannot impersonate another call."""
         self.size = 0
-        """The bytes that its connection is charged for it."""
+        """The bytes charged to the connection for this call."""
         self.received = 0
         self._announced: deque[Announcement] = deque()
         self._messages = Messages(self._announced.append)
         self._changed = Signal()
         self._has_ended = False
         self._unclaimed = 0
-        """The bytes that were received, less those of the messages that the handler has taken on."""
+        """The bytes received, minus those of the messages that the handler has claimed."""
         self._kept = 0
 
     def receive(self, data: bytearray, start: int, end: int) -> None:
-        """Note a part of its messages. Raises NetworkError."""
+        """Account for received message data. Raises NetworkError."""
         self._messages.scan(data, start, end)
         self.received += end - start
         self._unclaimed += end - start
@@ -63,28 +64,28 @@ class Stream:
         self.charge()
 
     def end(self) -> None:
-        """No more messages come."""
+        """Record that no more messages will arrive."""
         self._has_ended = True
         self._changed.send()
 
     async def next_message(self) -> Announcement | None:
-        """The prefix of the next message; None: there is none."""
+        """Wait for the prefix of the next message. Returns None if there are no more."""
         while not self._announced and not self._has_ended:
             await self._changed.wait()
         return self._announced.popleft() if self._announced else None
 
     def claim(self, length: int) -> None:
-        """The handler accounts for the next message from now on."""
+        """Transfer the accounting for the next message to the handler."""
         self._unclaimed -= PREFIX_BYTES + length
         self.charge()
 
     def keep(self, size: int) -> None:
-        """Charge for `size` bytes that the handler holds, instead of those before. Raises NetworkError."""
+        """Charge for `size` bytes that the handler holds, replacing the previous amount. Raises NetworkError."""
         self._kept = size
         self.charge()
 
     def charge(self) -> None:
-        """Report its size to the connection. Raises NetworkError."""
+        """Report the call's size to the connection. Raises NetworkError."""
         size = CALL_BYTES + max(self._unclaimed, 0) + len(self._announced) * ANNOUNCEMENT_BYTES + self._kept
         self.connection.resize(self, size)
 
@@ -98,7 +99,7 @@ class Connection(End):
         self.ticket = ticket
         self.signer = Signer(gateway.sessions.clock)
         self.proven_user: str | None = None
-        """The role of its last SCRAM proof, if that was right."""
+        """The role of the connection's last SCRAM proof, if it was correct."""
         self._gateway = gateway
         self._tls = tls
         self._frames = Frames()
@@ -109,13 +110,13 @@ class Connection(End):
         self._reservation = Reservation(gateway.sessions.budget)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Have the gateway join it to grpcio."""
+        """Ask the gateway to connect this client to grpcio."""
         super().connection_made(transport)
         self.origin = origin_of(transport, tls=self._tls)
         self._gateway.join(self)
 
     def data_received(self, data: bytes) -> None:
-        """Pass on what there is room for."""
+        """Forward the data to grpcio, and close the connection if it exceeds its memory."""
         if self.pipe.closed:
             return
         try:
@@ -126,18 +127,18 @@ class Connection(End):
             self.pipe.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The client has gone, and grpcio cancels its calls."""
+        """Clean up after the client has disconnected. grpcio cancels its calls."""
         super().connection_lost(exc)
         for stream in list(self._streams.values()):
             self.forget(stream)
         self._reservation.release()
 
-    # ---- what the frames show --------------------------------------------------------------------
+    # ---- callbacks from the frame parser ---------------------------------------------------------
 
     def begin(self, stream: int) -> str:
-        """A call begins. Returns its tag. Raises NetworkError."""
+        """Register a new call, and return its tag. Raises NetworkError."""
         unhandled = self._gateway.unhandled
-        if len(self._streams) >= 2 * STREAMS_MAX:  # grpcio has refused some by itself, so no handler ends them
+        if len(self._streams) >= 2 * STREAMS_MAX:  # grpcio has refused some itself, so no handler will remove them
             for one in [one for one in self._streams.values() if one in unhandled][:-STREAMS_MAX]:
                 self._abandon(one)
         made = self._streams[stream] = Stream(self, stream)
@@ -147,12 +148,12 @@ class Connection(End):
         return made.tag
 
     def receive(self, stream: int, data: bytearray, start: int, end: int) -> None:
-        """A part of a call's messages passes. grpcio drops what comes for a call that has ended."""
+        """Account for a call's message data. grpcio drops data for a call that has ended."""
         if stream in self._streams:
             self._streams[stream].receive(data, start, end)
 
     def end(self, stream: int, *, is_reset: bool) -> None:
-        """The client sends no more for a call. Raises NetworkError."""
+        """Record that the client sends no more data for a call. Raises NetworkError."""
         found = self._streams.get(stream)
         if found is not None:
             found.end()
@@ -160,9 +161,9 @@ class Connection(End):
                 self._abandon(found)
 
     def _abandon(self, stream: Stream) -> None:
-        """Forget a call that has ended before its handler began. Raises NetworkError.
+        """Forget a call that ended before its handler started. Raises NetworkError.
 
-        grpcio may still hold it, and nothing is charged for that. So a connection may have only `STREAMS_MAX` such
+        grpcio may still hold the call, and that memory is not charged. So a connection may have only `STREAMS_MAX` such
         calls before it logs in.
         """
         self.forget(stream)
@@ -181,7 +182,7 @@ class Connection(End):
                 self._charge()
 
     def forget(self, stream: Stream) -> None:
-        """A call has ended."""
+        """Remove a call that has ended."""
         stream.end()
         self._gateway.unhandled.discard(stream)
         if self._streams.pop(stream.number, None) is not None:

@@ -1,7 +1,7 @@
-"""The calls that run SQL. Each logs in and has a session to itself, which may be an idle one that has been reset.
+"""Implements the gRPC calls that run SQL. Each call logs in and gets its own session, possibly a reset idle one.
 
-Invariants: rows are complete, and within their limit, before the transaction is committed. An error that invites a
-retry means that nothing was committed. Otherwise the outcome is reported as unknown (40003), never guessed.
+Invariants: the result rows are complete, and within their size limit, before the transaction commits. An error that
+invites a retry means that nothing was committed. Otherwise the outcome is reported as unknown (40003), never guessed.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ if TYPE_CHECKING:
 
 Request = pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest | pb.StreamQueryRequest
 Send = Callable[[bytes], Awaitable[None]]
-"""Sends a message of a call, and returns when flow control has room for the next one."""
+"""Sends one message of a call, and returns when flow control has room for the next."""
 
 NO_SETTINGS: Final = frozenset({"user", "database", "options", "replication"})
-"""The fields of a start-up packet that are no settings."""
+"""The fields of a start-up packet that are not settings."""
 RETRIES_MAX: Final = 100
 KEY_CHARACTERS_MAX: Final = 4096
-"""A session whose settings are longer is not kept."""
+"""A session whose settings are longer than this is not pooled."""
 
 _RESULT: Final = 1
 """The field of each response that holds its results."""
@@ -56,7 +56,7 @@ _MODES = {
 
 
 class Caller(NamedTuple):
-    """A caller that has been authenticated."""
+    """An authenticated caller."""
 
     origin: Origin
     credentials: Credentials
@@ -65,7 +65,7 @@ class Caller(NamedTuple):
     """From the call's metadata, or empty."""
 
 
-class StatementFailed(Exception):  # noqa: N818  # carries an error, and is none that a caller sees
+class StatementFailed(Exception):  # noqa: N818  # wraps an error, and never reaches a client
     """One of a transaction's statements has failed."""
 
     def __init__(self, error: DatabaseError, number: int) -> None:
@@ -75,7 +75,7 @@ class StatementFailed(Exception):  # noqa: N818  # carries an error, and is none
 
 
 class SqlCalls:
-    """Answers one node's calls that run SQL. They raise DatabaseError, and return their last message."""
+    """Handles one node's SQL calls. The methods return the call's last message, and raise DatabaseError."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
@@ -94,7 +94,7 @@ class SqlCalls:
     async def stream_query(
         self, instance: Instance, caller: Caller, request: pb.StreamQueryRequest, send: Send
     ) -> bytes:
-        """Run one statement, send its rows as they come, and commit it."""
+        """Run one statement, stream its rows, and commit it."""
         stream = _Stream(send)
 
         async def work(run: Run) -> list[bytes]:
@@ -111,9 +111,9 @@ class SqlCalls:
     async def execute_transaction(
         self, instance: Instance, caller: Caller, request: pb.ExecuteTransactionRequest
     ) -> bytes:
-        """Run statements in one transaction, and again after a conflict if that is asked for.
+        """Run statements in one transaction, and retry it after a conflict if the request allows that.
 
-        Raises StatementFailed too.
+        Also raises StatementFailed.
         """
         retries_max = request.max_retries
         if not 0 <= retries_max <= RETRIES_MAX:
@@ -138,7 +138,7 @@ class SqlCalls:
     async def _in_session[T](
         self, instance: Instance, caller: Caller, request: Request, work: Callable[[Run], Awaitable[T]]
     ) -> T:
-        """The result of `work` in a session. Whatever happens, the session holds nothing afterwards."""
+        """Run `work` in a session. Whatever the outcome, the session holds no resources afterwards."""
         user, settings = caller.credentials.user, dict(request.settings)
         attempt = Attempt(caller.origin, user, request.database or user)
         key = _key_of(instance, attempt, settings)
@@ -163,7 +163,7 @@ class SqlCalls:
         sessions = self._sessions
         for name in settings.keys() & NO_SETTINGS:
             raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
-        given = {**settings, "client_encoding": UTF8}  # that of protobuf's strings
+        given = {**settings, "client_encoding": UTF8}  # the encoding of protobuf strings
         try:
             session = await sessions.log_in(instance, role, attempt, given, idle=None if idle is None else idle.session)
         except DatabaseError as error:
@@ -178,14 +178,14 @@ class SqlCalls:
 
 
 def _key_of(instance: Instance, attempt: Attempt, settings: Mapping[str, str]) -> Hashable:
-    """The key under which the session of a call is kept; None if it is not."""
+    """Return the key under which a call's session is pooled, or None if it must not be pooled."""
     if settings and sum(len(name) + len(value) for name, value in settings.items()) > KEY_CHARACTERS_MAX:
         return None
     return id(instance), attempt.user, attempt.database, attempt.origin.server, frozenset(settings.items())
 
 
 async def _worked[T](run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> T:
-    """The result of `work`. An interruption becomes its error, and only the caller's own cancellation is raised."""
+    """Run `work`. An interruption is converted to its error, and only the caller's own cancellation propagates."""
     number = 0
     try:
         return await work(run)
@@ -202,11 +202,12 @@ async def _worked[T](run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) 
 
 
 async def _close(call: Call) -> None:
-    """Close the session of a call, to its end also if the caller goes meanwhile."""
+    """Close a call's session. This runs to completion even if the caller disconnects."""
     closing = spawn(call.session.close())
     closing.add_done_callback(lambda _: call.end())
     if call.reason is not None:
-        # A statement that interrupts itself may end before the cancellation arrives. gRPC would not answer the call.
+        # A statement that interrupts itself may finish before the cancellation is delivered. gRPC would then not
+        # respond.
         with suppress(asyncio.CancelledError):
             await yield_now()
     await shielded(closing)
@@ -215,7 +216,7 @@ async def _close(call: Call) -> None:
 async def _transaction(
     run: Run, request: pb.ExecuteTransactionRequest
 ) -> tuple[list[bytes], pb.ExecuteTransactionResponse]:
-    """The results as fields of the response, in pieces, and the rest of it."""
+    """Run the transaction. Returns the encoded result fields in pieces, and the rest of the response."""
     collector = Collector(request.max_result_bytes)
     await run.control("BEGIN" + _MODES[request.isolation_level] + " READ ONLY" * request.read_only)
     if request.commit_key:
@@ -224,7 +225,7 @@ async def _transaction(
     results: list[bytes] = []
     slice_ends = perf_counter() + SLICE_SECONDS
     for number, statement in enumerate(request.statements, 1):
-        if perf_counter() > slice_ends:  # each statement starts a time slice of its own, so short ones never end one
+        if perf_counter() > slice_ends:  # each statement starts a new time slice, so short ones never yield
             await yield_now(queued=True)
             slice_ends = perf_counter() + SLICE_SECONDS
         try:
@@ -241,11 +242,11 @@ async def _transaction(
 
 
 class _Stream:
-    """A sink that sends each piece once the next one is there. So the last one can follow the commit."""
+    """A sink that holds each piece back until the next arrives, so that the last one is sent after the commit."""
 
     def __init__(self, send: Send) -> None:
         self.notices: Callable[[], list[pb.Notice]] = list
-        """Takes the notices for the next message."""
+        """Returns and clears the notices for the next message."""
         self._send = send
         self._description = self._rows = b""
         self._sending: asyncio.Future[None] | None = None
@@ -260,13 +261,13 @@ class _Stream:
             message = sliced.joined(_response([self._description, self._rows], self.notices()))
             self._description = b""
             self._sending = asyncio.ensure_future(self._send(message))  # noqa: TID251
-            # A cancelled call waits for it no longer, and its failure only means that the client has left.
+            # A cancelled call no longer awaits the send, and its failure only means that the client has disconnected.
             self._sending.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
             await shielded(self._sending)
         self._rows = rows
 
     def finish(self, tag: str) -> list[bytes]:
-        """The last message."""
+        """Return the last message."""
         return _response([self._description, self._rows, tail_of(tag)], self.notices())
 
     def take_back(self) -> bool:
@@ -280,7 +281,7 @@ class _Stream:
 
 
 def _response(result: Sequence[bytes], notices: list[pb.Notice]) -> list[bytes]:
-    """An ExecuteQueryResponse, in pieces. A StreamQueryResponse has the same fields."""
+    """Encode an ExecuteQueryResponse in pieces. A StreamQueryResponse has the same fields."""
     pieces = delimited(_RESULT, result)
     return [*pieces, pb.ExecuteQueryResponse(notices=notices).SerializeToString()] if notices else pieces
 

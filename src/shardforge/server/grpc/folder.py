@@ -1,7 +1,9 @@
-"""The private folder of grpcio's Unix socket. Only `Alias.detach` and `Alias.close` do not block.
+"""Manages the private folder that holds grpcio's Unix socket.
 
-grpcio can only listen at an address. Other users of the machine could reach a port on loopback or an abstract socket,
-and fill its memory past the lobby. They cannot enter this folder.
+grpcio can only listen on an address. Other users of the machine could reach a loopback port or an abstract socket,
+bypass the lobby, and fill the process's memory. They cannot enter this folder.
+
+All functions block, except `Alias.detach` and `Alias.close`.
 """
 
 from __future__ import annotations
@@ -19,12 +21,12 @@ from shardforge import unpatched
 PREFIX: Final = "shardforge-grpc-"
 SOCKET: Final = "s"
 SHARED_PARENTS: Final = ("/tmp", "/dev/shm")
-"""They are tried after TMPDIR. A container with a read-only root can still write to the second."""
+"""The fallbacks after TMPDIR. A container with a read-only root can still write to the second one."""
 CONNECT_SECONDS: Final = 5.0
 
 
 def make_folder() -> Path:
-    """A new folder in the first place that can hold a socket. Raises OSError."""
+    """Create a folder in the first parent directory that can hold a socket. Raises OSError."""
     problems = []
     for parent in filter(None, (os.environ.get("TMPDIR"), *SHARED_PARENTS)):
         try:
@@ -39,7 +41,7 @@ def _make_in(parent: Path) -> Path:
     folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))  # mode 0700
     try:
         with unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-            probe.bind(str(folder / "p"))  # the path of a socket has about 100 bytes at most
+            probe.bind(str(folder / "p"))  # a socket's path is limited to about 100 bytes
         (folder / "p").unlink()
     except OSError:
         remove_folder(folder)
@@ -48,7 +50,7 @@ def _make_in(parent: Path) -> Path:
 
 
 def _remove_abandoned(parent: Path) -> None:
-    """Remove what killed nodes have left."""
+    """Remove the folders of killed nodes."""
     for folder in parent.glob(f"{PREFIX}*"):
         try:
             connect(folder).close()
@@ -59,8 +61,8 @@ def _remove_abandoned(parent: Path) -> None:
 
 
 def connect(folder: Path) -> socket.socket:
-    """A connection to the server in a folder. Raises OSError."""
-    if folder.lstat().st_uid != os.geteuid():  # it was removed, and whoever took its name would get the passwords
+    """Connect to the server in a folder. Raises OSError."""
+    if folder.lstat().st_uid != os.geteuid():  # another user has recreated it, and would receive the passwords
         raise PermissionError(f"{folder} belongs to another user")
     sock = unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -73,9 +75,10 @@ def connect(folder: Path) -> socket.socket:
 
 
 class Alias:
-    """The path by which grpcio knows the socket in a folder.
+    """The path under which grpcio sees the socket in a folder.
 
-    grpcio removes its socket on the event loop when it stops. On Linux, the path no longer leads to the folder then.
+    When grpcio stops, it unlinks its socket on the event loop. On Linux, the path is detached from the folder before
+    that.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -84,7 +87,7 @@ class Alias:
         self.path = str(folder / SOCKET) if self._descriptor is None else f"/proc/self/fd/{self._descriptor}/{SOCKET}"
 
     def detach(self) -> None:
-        """Let the path lead nowhere. The descriptor stays open, so that no other folder gets its number."""
+        """Make the path invalid. The descriptor stays open, so that no other folder gets its number."""
         if self._descriptor is not None:
             with Path(os.devnull).open("rb") as nothing:
                 os.dup2(nothing.fileno(), self._descriptor, inheritable=False)
@@ -96,5 +99,5 @@ class Alias:
 
 
 def remove_folder(folder: Path) -> None:
-    """Remove a folder, if it is still there."""
+    """Remove a folder if it still exists."""
     shutil.rmtree(folder, ignore_errors=True)

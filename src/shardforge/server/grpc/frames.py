@@ -1,8 +1,9 @@
-"""Follows the HTTP/2 frames that a client sends, on their way to grpcio. PURE.
+"""Inspects and patches the HTTP/2 frames that a client sends, before they reach grpcio. PURE.
 
-grpcio reports neither whose connection a call came by, nor how long its message is before it has received and
-decompressed all of it. So each call gets a header with a tag, and the lengths of its messages are reported as they
-pass. Their flag "compressed" is cleared, which leaves the decompression to us. grpcio checks everything else.
+grpcio does not report which connection a call arrived on, and reports a message's length only after it has received and
+decompressed all of it. So each call gets an extra header with a tag, and message lengths are reported as the frames
+pass. The "compressed" flag of each message is cleared, which leaves decompression to us. grpcio validates everything
+else.
 
 Sources: RFC 9113, sections 4 and 6; RFC 7541, section 6.2.2; gRPC over HTTP/2, "Length-Prefixed-Message".
 """
@@ -18,11 +19,11 @@ from shardforge.errors import NetworkError
 TAG: Final = "shardforge-call"
 FRAME_BYTES_MAX: Final = 16384
 PREFIX_BYTES: Final = 5
-"""A message's flag and length."""
+"""The size of a message's prefix: its flag and its length."""
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _HEAD: Final = Struct("!IBI")
-"""The length and the type together, the flags, and the stream."""
+"""The frame header: the length and type in one field, the flags, and the stream id."""
 _DATA, _HEADERS, _RST_STREAM, _CONTINUATION = 0, 1, 3, 9
 _END_STREAM, _END_HEADERS, _PADDED = 1, 4, 8
 
@@ -35,7 +36,7 @@ class Announcement(NamedTuple):
 
 
 class Messages:
-    """Finds the prefixes in the data of one stream."""
+    """Finds the message prefixes in the data of one stream."""
 
     def __init__(self, announce: Callable[[Announcement], None]) -> None:
         self._announce = announce
@@ -43,7 +44,7 @@ class Messages:
         self._missing = 0
 
     def scan(self, data: bytearray, start: int, end: int) -> None:
-        """Announce the messages that begin in a part of `data`, and clear their flags there."""
+        """Announce the messages that start in a range of `data`, and clear their flags in place."""
         while start < end:
             if self._missing:
                 count = min(self._missing, end - start)
@@ -61,33 +62,33 @@ class Messages:
 
 
 class Streams(Protocol):
-    """Hears of a connection's streams. It may raise NetworkError."""
+    """Receives the events of a connection's streams. Its methods may raise NetworkError."""
 
     def begin(self, stream: int) -> str:
-        """A call begins. Returns its tag."""
+        """Register a new call, and return its tag."""
         ...
 
     def receive(self, stream: int, data: bytearray, start: int, end: int) -> None:
-        """A part of `data` belongs to the stream's messages."""
+        """Handle a range of `data` that belongs to the stream's messages."""
         ...
 
     def end(self, stream: int, *, is_reset: bool) -> None:
-        """The client sends no more on the stream."""
+        """Record that the client sends no more data on the stream."""
         ...
 
 
 class Frames:
-    """The frames of one connection. It holds back one incomplete frame."""
+    """Parses the frames of one connection. It buffers at most one incomplete frame."""
 
     def __init__(self) -> None:
         self._unread = bytearray()
         self._has_preface = False
         self._last_stream = 0
         self._tag = ""
-        """For the header block that is under way."""
+        """The tag for the header block in progress."""
 
     def feed(self, received: bytes, streams: Streams) -> bytes:
-        """The bytes to pass on. Raises NetworkError."""
+        """Process received bytes, and return the bytes to forward. Raises NetworkError."""
         data, passed, at = self._unread + received, 0, 0
         pieces: list[bytes | bytearray] = []
         if not self._has_preface:
@@ -121,6 +122,6 @@ class Frames:
 
 
 def _tagged(stream: int, tag: str) -> bytes:
-    """A frame that ends a header block. Its literal field leaves the client's table of headers as it is."""
+    """Return a frame that adds the tag and ends the header block. It leaves the HPACK dynamic table unchanged."""
     field = b"\0%c%s%c%s" % (len(TAG), TAG.encode(), len(tag), tag.encode())
     return _HEAD.pack(len(field) << 8 | _CONTINUATION, _END_HEADERS, stream) + field

@@ -1,10 +1,10 @@
-"""gRPC's connections are joined to a gRPC server of this process on a Unix socket.
+"""Proxies gRPC connections to an in-process grpcio server on a Unix socket.
 
-grpcio cannot adopt a connection, so each one is joined (`Pipe`) to another, over a socket in a private folder. Each
-call is tagged on its way (`frames.py`): that is how the server knows whose call it answers. If the socket has been
-removed, another server starts in a new folder, and the old one keeps its connections.
+grpcio cannot adopt an accepted connection, so each one is piped (`Pipe`) to a second connection, to a socket in a
+private folder. Each call is tagged in transit (`frames.py`), which lets the server identify its client. If the socket
+is deleted, a new server starts in a new folder, and the old server keeps its connections.
 
-The server starts with the first connection, and only then is gRPC loaded: 12 MB that most nodes do without.
+The server starts with the first connection, and gRPC is only loaded then. This saves 12 MB on most nodes.
 """
 
 from __future__ import annotations
@@ -37,26 +37,26 @@ if TYPE_CHECKING:
 
 SUBJECT = "the socket of gRPC"
 CONNECTIONS_PART = 8
-"""Logged-in connections may take this part of the memory limit. Further ones stay in the lobby."""
+"""Logged-in connections may use the memory limit divided by this number. Further ones stay in the lobby."""
 
 log = logging.getLogger("shardforge.grpc")
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """A node's answers to requests about the cluster. They raise DatabaseError."""
+    """A node's handlers for requests about the cluster. They raise DatabaseError."""
 
     status: Callable[[], Awaitable[dict[str, Any]]]
     leave: Callable[[NodeId], Awaitable[None]]
     join: Callable[[str, str, NodeId, str], Awaitable[NodeId]]
-    """Has a waiting node join, given its address, the caller's token, and the id and name that it is to have."""
+    """Makes a waiting node join, given its address, the caller's token, and the id and name to assign."""
     metrics: Callable[[], str]
     operate: Callable[[str, bytes], Awaitable[bytes]]
-    """Answers a request of the command line, given its name and its body."""
+    """Handles a request from the command line, given its name and its body."""
 
 
 class _Held(asyncio.Protocol):
-    """A connection that waits for its protocol: uvloop loses a socket that is closed while it is being made."""
+    """A placeholder protocol, used because uvloop leaks a socket that is closed while its transport is set up."""
 
     def __init__(self) -> None:
         self._early: list[bytes] = []
@@ -69,7 +69,7 @@ class _Held(asyncio.Protocol):
         self._lost = True
 
     def let_go(self, transport: asyncio.Transport, protocol: asyncio.Protocol) -> None:
-        """Let `protocol` go on, with what has come."""
+        """Hand the transport to `protocol`, and replay what has been received."""
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         for data in self._early:
@@ -87,7 +87,7 @@ class Gateway:
         self.cluster = cluster
         self.unhandled = Unhandled()
         self._servers: dict[Path, Service] = {}
-        """By their folders. The last one gets new connections."""
+        """Keyed by folder. The last server gets the new connections."""
         self._aliases: list[Alias] = []
         self._starting = asyncio.Lock()
         self._pipes: set[Pipe] = set()
@@ -95,17 +95,17 @@ class Gateway:
         self._tasks = Tasks()
         self._stopping = False
 
-    # ---- coming in -------------------------------------------------------------------------------
+    # ---- incoming connections --------------------------------------------------------------------
 
     def accept(self, tls: bool, ticket: Ticket) -> asyncio.Protocol:
-        """The protocol for a client's connection; its first bytes are HTTP/2's preface."""
+        """Return the protocol for a client connection that starts with the HTTP/2 preface."""
         pipe = Pipe()
         pipe.near = Connection(self, pipe, ticket, tls=tls)
         pipe.near.other, pipe.far.other = pipe.far, pipe.near
         return pipe.near
 
     def join(self, connection: Connection) -> None:
-        """Join a connection to the server. Its pipe ends with the task that does so."""
+        """Connect a client to the server in a new task. The pipe is closed when that task ends."""
         pipe = connection.pipe
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -118,7 +118,7 @@ class Gateway:
         self._tasks.spawn(self._join(connection)).add_done_callback(ended)
 
     def note_login(self, connection: Connection) -> None:
-        """A call has logged in. Its connection leaves the lobby, unless there are too many of them."""
+        """Record a call's login. Its connection leaves the lobby, unless too many are already logged in."""
         room = self.sessions.budget.limit // CONNECTIONS_PART // (TLS_BYTES + GRPC_BYTES)
         if len(self._logged_in) < max(room, self.sessions.config.sql.max_connections) and not connection.pipe.closed:
             self._logged_in.add(connection)
@@ -141,7 +141,7 @@ class Gateway:
     # ---- starting, stopping ----------------------------------------------------------------------
 
     async def _connected(self) -> socket.socket:
-        """A connection to the server, which is started if there is none or its socket has gone."""
+        """Connect to the server, starting one if there is none or its socket has been deleted."""
         folder = next(reversed(self._servers), None)
         if folder is not None and (own := await read_side_file(SUBJECT, partial(_connect_unless_removed, folder))):
             return own
@@ -150,7 +150,7 @@ class Gateway:
                 raise shutdown_error()
             if folder == next(reversed(self._servers), None):
                 if folder is not None:
-                    log.warning("the socket of gRPC in %s has been removed, and is recreated", folder)
+                    log.warning("the socket of gRPC in %s was removed; recreating it", folder)
                 await self._start()
         return await read_side_file(SUBJECT, partial(connect, next(reversed(self._servers))))
 
@@ -162,7 +162,7 @@ class Gateway:
         self._servers[folder] = service
 
     async def stop(self, seconds: float) -> None:
-        """Take no more calls, let those that run end, and end all connections."""
+        """Refuse new calls, let running calls finish, and close all connections."""
         self._stopping = True
         async with self._starting:
             servers, aliases, self._aliases = dict(self._servers), self._aliases, []
@@ -188,8 +188,8 @@ def _connect_unless_removed(folder: Path) -> socket.socket | None:
 
 
 def _load_service() -> type[Service]:
-    """Load gRPC, which takes a while: on a thread."""
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or it writes to stderr whenever a client is lost
+    """Import gRPC. This is slow, so call it on a thread."""
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else it writes to stderr for every lost client
     from shardforge.server.grpc.service import Service
 
     return Service

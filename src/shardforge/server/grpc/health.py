@@ -1,4 +1,4 @@
-"""grpc.health.v1 for load balancers: SERVING while statements can be run by way of this node, not in a minority."""
+"""Implements grpc.health.v1 for load balancers. A node is SERVING while it can run statements, not in a minority."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _UNKNOWN = health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
 
 
 class Health:
-    """Health of the named services, the empty name among them."""
+    """Reports the health of the named services, including the empty name."""
 
     def __init__(self, names: set[str], serves: Callable[[], bool]) -> None:
         self._names = names
@@ -22,15 +22,15 @@ class Health:
         self._stopping = asyncio.Event()
 
     def check(self, service: str) -> health_pb2.HealthCheckResponse:
-        """The health now."""
+        """Return the current health of a service."""
         return health_pb2.HealthCheckResponse(status=self._status(service))
 
     def list(self) -> health_pb2.HealthListResponse:
-        """The health of every service now."""
+        """Return the current health of every service."""
         return health_pb2.HealthListResponse(statuses={name: self.check(name) for name in self._names})
 
     async def watch(self, service: str) -> AsyncIterator[health_pb2.HealthCheckResponse]:
-        """The health now, and whenever it changes."""
+        """Yield the current health, and then every change."""
         told = None
         while True:
             status = self._status(service)
@@ -46,7 +46,7 @@ class Health:
                 continue
 
     def stop(self) -> None:
-        """Tell watchers, and let them go."""
+        """Report NOT_SERVING to all watchers, and end their streams."""
         self._stopping.set()
 
     def _status(self, service: str) -> int:

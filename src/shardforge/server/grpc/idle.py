@@ -1,7 +1,7 @@
-"""The sessions of calls that have ended, kept for later calls with the same role, database and settings.
+"""Pools the sessions of finished calls for later calls with the same role, database and settings.
 
-Invariant: an idle session is suspended (`Session.try_suspend`). It holds nothing and its instance does not list it, so
-it counts for no limit, blocks no DROP and no drain, and needs no `close`.
+Invariant: an idle session is suspended (`Session.try_suspend`). It holds no resources and its instance does not list
+it. So it counts against no limit, blocks no DROP or drain, and needs no `close`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from shardforge.sql.session.session import Session
 
 IDLE_MAX: Final = 64
 IDLE_SECONDS: Final = 60.0
-"""All are forgotten this often, because each keeps a version of the catalog alive."""
+"""The pool is cleared at this interval, because each session keeps a version of the catalog alive."""
 
 
 class CallSession:
-    """A session with the decoders and encoders that calls have made for it."""
+    """A session with the decoders and encoders that its calls have cached."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -28,12 +28,12 @@ class CallSession:
         self.shapes = Shapes(session.settings)
 
     def drop(self) -> None:
-        """Free the catalog of a suspended session now. The session has cycles, so it waits for the collector."""
+        """Free a suspended session's catalog now. The session has reference cycles, so only the collector frees it."""
         self.session.forget_catalog()
 
 
 class IdleSessions:
-    """The idle sessions of one node. Beyond `IDLE_MAX`, those of the key that was used least recently are evicted."""
+    """The idle sessions of one node. Beyond `IDLE_MAX`, sessions of the least recently used key are evicted."""
 
     def __init__(self) -> None:
         self._by_key: dict[Hashable, list[CallSession]] = {}
@@ -44,7 +44,7 @@ class IdleSessions:
         return self._count
 
     def take(self, key: Hashable) -> CallSession | None:
-        """Remove and return a session that was kept under this key."""
+        """Remove and return a pooled session with this key, if there is one."""
         alike = self._by_key.get(key)
         if alike is None:
             return None
@@ -54,7 +54,7 @@ class IdleSessions:
         return alike.pop()
 
     def keep(self, key: Hashable, suspended: CallSession) -> None:
-        """Keep a suspended session."""
+        """Add a suspended session to the pool."""
         self._by_key[key] = [*self._by_key.pop(key, ()), suspended]
         self._count += 1
         if self._count > IDLE_MAX and (evicted := self.take(next(iter(self._by_key)))) is not None:
@@ -63,7 +63,7 @@ class IdleSessions:
             self._expiry = asyncio.get_running_loop().call_later(IDLE_SECONDS, self.clear)
 
     def clear(self) -> None:
-        """Forget all of them."""
+        """Drop all pooled sessions."""
         if self._expiry is not None:
             self._expiry.cancel()
         for alike in self._by_key.values():

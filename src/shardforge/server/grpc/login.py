@@ -1,6 +1,6 @@
-"""Authenticates calls: LogIn exchanges a SCRAM proof for a token, and other calls carry that token or a password.
+"""Authenticates gRPC calls. LogIn exchanges a SCRAM proof for a token, and other calls carry a token or password.
 
-Invariant: a token only replaces the password. Each call is checked against the rules and the role as they are then.
+Invariant: a token replaces only the password. Every call is checked against the current rules and the current role.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _CLEARTEXT_HINT: Final = "Use TLS, or a client or command of release 0.7.0 or la
 
 
 class Authenticator:
-    """The logins of one node's gRPC calls."""
+    """Authenticates the gRPC calls of one node."""
 
     def __init__(self, sessions: Sessions, blocking: Blocking) -> None:
         self._sessions = sessions
@@ -42,11 +42,11 @@ class Authenticator:
         self._blocking = blocking
 
     async def log_in(self, connection: Connection, origin: Origin, request: pb.LogInRequest) -> pb.LogInResponse:
-        """Answer either step of LogIn. Raises DatabaseError."""
+        """Handle either step of LogIn. Raises DatabaseError."""
         sessions, attempt = self._sessions, Attempt(origin, split_user(request.user)[0], request.database)
         connection.ticket.advance()
         follower = await follower_of(sessions, attempt.user, attempt.database, request.settings)
-        # The status names no database. Other calls check the token against the roles of a node that serves.
+        # A login for the status has no database. Other calls check the token against the roles of a serving node.
         instance = follower or await (sessions.serving() if request.database else sessions.for_status())
         if request.client_final:
             connection.signer.check(_begun(request), request.nonce)
@@ -74,7 +74,10 @@ class Authenticator:
         return pb.LogInResponse(server_final=server_final, token=token_of(user, signature))
 
     async def _judge(self, connection: Connection, attempt: Attempt, exchange: ScramExchange, proof: bytes) -> bytes:
-        """The server's signature. A connection whose last proof was right renews its token without the throttle."""
+        """Verify a proof and return the server's signature.
+
+        A connection whose last proof was right is not throttled.
+        """
         was_proven, connection.proven_user = connection.proven_user == attempt.user, None
         server_final = b""
         if was_proven:
@@ -86,10 +89,10 @@ class Authenticator:
         return server_final
 
     async def role_of(self, connection: Connection, instance: Instance, attempt: Attempt, given: Credentials) -> Role:
-        """The role that a call's credentials prove. Raises NetworkError."""
+        """Return the role that a call's credentials authenticate. Raises NetworkError."""
         if given.signature is not None:
             return await self._by_token(connection, instance, attempt, given.signature)
-        # While nodes of 0.6.0 may run, clients of 0.6.0 are the only ones that can log in to all nodes.
+        # While nodes of 0.6.0 may still run, only clients of 0.6.0 can log in to all nodes.
         if given.password and instance.store.coordinator.cluster_version >= ClusterVersion.V0_7:
             check_private(self._logins, attempt, _CLEARTEXT_HINT)
         return await self._logins.by_password(instance, attempt, given.password, self._blocking, connection.ticket)
@@ -101,19 +104,19 @@ class Authenticator:
                 connection.signer.check(_proven(role, await self._logins.verifiers(instance, role)), signature)
             return _check_login(role, attempt.user)
         except ExpiredError:
-            raise  # it is routine, and no guess at a password
+            raise  # this is routine, and not a password guess
         except NetworkError as error:
             self._logins.refused(error, attempt)
             raise
 
 
 def _begun(request: pb.LogInRequest) -> object:
-    """What a nonce is signed for."""
+    """Return the subject that a nonce is signed for."""
     return "nonce", request.user, request.client_first
 
 
 def _proven(role: Role | None, verifiers: tuple[Verifier, ...]) -> object:
-    """What a token is signed for. A new password or a new role of the same name changes it."""
+    """Return the subject that a token is signed for. It changes with the password, or if the role is recreated."""
     return "token", role and role.id, verifiers
 
 

@@ -1,4 +1,4 @@
-"""What the audit log says of the calls that run no statement. PURE."""
+"""Describes the gRPC calls that run no statement, for the audit log. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.server.grpc.requests import read
 from shardforge.v1 import database_pb2 as pb
 
 PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
-"""A backup or restore makes thousands of these calls, between two others that are logged."""
+"""The calls that are not audited. A backup or restore makes thousands of them, between two calls that are."""
 _SHOWN: Final = frozenset(
     {
         "destination",
@@ -26,14 +26,14 @@ _SHOWN: Final = frozenset(
         "address",
     }
 )
-"""Only these fields of a request are logged, so a new one cannot show a key by accident."""
+"""Only these request fields are logged, so that a new field cannot leak a key by accident."""
 
 
 def described(method: str, data: bytes) -> tuple[str, dict[str, object]]:
-    """The command of a call, and its details."""
+    """Return the command name and the details of a call."""
     try:
         request: Any = read(getattr(pb, f"{method}Request"), data)
-    except NetworkError:  # the call itself refuses it
+    except NetworkError:  # the call's handler rejects it
         return method, {}
     if method == "Operate":
         return request.method, {}

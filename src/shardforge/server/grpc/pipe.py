@@ -1,7 +1,7 @@
-"""Two connections joined into one: what arrives on either leaves on the other, no faster than it is taken.
+"""Forwards data in both directions between two connections, with backpressure.
 
-The two ends need not come at the same time; the first one waits, unread, for the second. When one is lost the other
-is closed as soon as what it was sent has been written.
+The two ends need not connect at the same time. The first one is not read until the second exists. When one end is lost,
+the other is closed as soon as its pending data has been written.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final, cast
 from shardforge.scheduler.waiting import shielded
 
 LARGE_READ: Final = 32 * 1024
-"""After a read of this many bytes, the event loop serves others before it reads this end again."""
+"""After a read larger than this, the event loop serves other work before it reads this end again."""
 
 
 class End(asyncio.Protocol):
@@ -24,10 +24,10 @@ class End(asyncio.Protocol):
         self.pipe = pipe
         self._is_writable = True
         self._early: list[bytes] = []
-        """The data that came before there was another end."""
+        """The data that arrived before the other end was connected."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """This end is there."""
+        """Start forwarding if the other end is connected, and otherwise pause reading."""
         self.transport = cast("asyncio.Transport", transport)
         if self.pipe.closed:
             self.transport.abort()
@@ -37,7 +37,7 @@ class End(asyncio.Protocol):
             self.pipe.joined()
 
     def data_received(self, data: bytes) -> None:
-        """Pass it on."""
+        """Forward the data to the other end."""
         self._pass_on(data)
 
     def _pass_on(self, data: bytes) -> None:
@@ -56,39 +56,39 @@ class End(asyncio.Protocol):
 
     @property
     def buffered(self) -> int:
-        """The bytes that wait here."""
+        """The number of bytes buffered at this end."""
         if self.transport is None or self.transport.is_closing():
             return 0
         return sum(map(len, self._early)) + self.transport.get_write_buffer_size()
 
     def release_early(self) -> None:
-        """There is another end now."""
+        """Forward the early data, now that the other end is connected."""
         early, self._early = self._early, []
         for data in early:
             self._pass_on(data)
 
     def pause_writing(self) -> None:
-        """This end's reader is slow: read no more from the other."""
+        """Stop reading from the other end, because this end's receiver is slow."""
         self._is_writable = False
         if self.other.transport is not None:
             self.other.transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """This end takes more."""
+        """Resume reading from the other end."""
         self._is_writable = True
         self.other._read_on()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """This end is gone."""
+        """Close the other end too."""
         self.pipe.lost()
-        self.transport = None  # its buffers must not wait for the collector
+        self.transport = None  # free its buffers without waiting for the garbage collector
         self._early.clear()
         if self.other.transport is not None:
             self.other.transport.close()
 
 
 class Pipe:
-    """Both ends. `near` is the one that came to us, `far` the one we opened for it."""
+    """A pair of joined connections. `near` is the accepted one, and `far` is the one that we opened for it."""
 
     def __init__(self) -> None:
         self.near = End(self)
@@ -99,29 +99,29 @@ class Pipe:
 
     @property
     def buffered(self) -> int:
-        """The bytes that are on their way through it."""
+        """The number of bytes buffered at both ends."""
         return self.near.buffered + self.far.buffered
 
     def joined(self) -> None:
-        """Both ends are there."""
+        """Start forwarding, now that both ends are connected."""
         for end in (self.near, self.far):
             assert end.transport is not None, "joined"
             end.transport.resume_reading()
             end.release_early()
 
     def lost(self) -> None:
-        """One of the ends is gone."""
+        """Mark the pipe as closed, because one end was lost."""
         self.closed = True
         if not self._ended.done():
             self._ended.set_result(None)
 
     def abort(self) -> None:
-        """End both connections now."""
+        """Close both connections immediately."""
         self.lost()
         for end in (self.near, self.far):
             if end.transport is not None:
                 end.transport.abort()
 
     async def wait_closed(self) -> None:
-        """Return when nothing is passed on any more."""
+        """Wait until the pipe is closed."""
         await shielded(self._ended)

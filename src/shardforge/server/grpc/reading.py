@@ -1,4 +1,4 @@
-"""Reads the messages of a call. A short one is read for anybody, and a long one only within the node's budget."""
+"""Reads the messages of a gRPC call. Anyone may send a short one, but a long one must fit the node's budget."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Admit = Callable[[], Awaitable[None]]
 
 
 class Reader:
-    """The messages of one call. The memory of each stays reserved until the next is read, or the call ends."""
+    """Reads the messages of one call. Each one's memory stays reserved until the next is read or the call ends."""
 
     def __init__(self, stream: Stream, budget: Budget, receive: Callable[[], Awaitable[object]]) -> None:
         self.stream = stream
@@ -31,7 +31,7 @@ class Reader:
         self._receive = receive
 
     async def next(self, admit: Admit) -> bytes | None:
-        """The next message, decompressed; None: there is none. Raises 53200, 54000, and what `admit` raises."""
+        """Return the next message, decompressed, or None at the end. Raises 53200, 54000, or the error of `admit`."""
         announced = await self.stream.next_message()
         if announced is None:
             return None
@@ -53,7 +53,7 @@ class Reader:
         return plain
 
     async def _received(self, length: int) -> object:
-        """The announced message. Raises 53200 if it stalls while others wait for its memory."""
+        """Receive the announced message. Raises 53200 if it stalls while others are waiting for memory."""
         refusals: list[QueryError] = []
 
         def refuse(error: QueryError) -> None:
@@ -72,7 +72,7 @@ class Reader:
             self._reservation.arrived()
 
     async def only(self, admit: Admit) -> bytes:
-        """The message of a call that has one."""
+        """Return the request of a call that has exactly one."""
         data = await self.next(admit)
         if data is None:
             raise NetworkError("the call has no request", "08P01")
@@ -89,22 +89,22 @@ class Reader:
         await self._reservation.expect(length)
 
     def close(self) -> None:
-        """The call has ended."""
+        """Release the memory of a call that has ended."""
         self._reservation.release()
         self.stream.connection.forget(self.stream)
 
 
 async def admit_nobody() -> None:
-    """For calls without a login."""
+    """Refuse long messages, for calls without a login."""
     raise too_long(SHORT_BYTES)
 
 
 async def admit_all() -> None:
-    """For a caller who has logged in."""
+    """Allow long messages, for a caller that has logged in."""
 
 
 def _length_of(data: bytes, maximum: int) -> int:
-    """The length of compressed data, without keeping it. It stops counting beyond `maximum`."""
+    """Return the decompressed length of data, without keeping the output. Stops counting beyond `maximum`."""
     decompressor, length = zlib.decompressobj(_GZIP_OR_DEFLATE), 0
     try:
         for start in range(0, len(data), _STEP_BYTES):

@@ -1,4 +1,4 @@
-"""Requests as messages, answers as bytes, and who may ask."""
+"""Helpers that parse gRPC requests, serialize responses, and check for a superuser."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from shardforge.server.grpc.execution import Caller
 
 
 def check_superuser(caller: Caller, what: str) -> None:
-    """Raise QueryError 42501 for anybody else."""
+    """Raise QueryError 42501 unless the caller is a superuser."""
     if not caller.role.superuser:
         raise QueryError(f"must be superuser to {what}", "42501")
 
 
 def read[M: Message](kind: type[M], data: bytes) -> M:
-    """A request as a message. Raises NetworkError 08P01."""
+    """Parse a request. Raises NetworkError 08P01."""
     message: M = kind()
     try:
         message.ParseFromString(data)
     except DecodeError:
-        raise NetworkError(f"the request is no {kind.__name__}", "08P01") from None
+        raise NetworkError(f"the request is not a valid {kind.__name__}", "08P01") from None
     return message
 
 
 async def read_large[M: Message](kind: type[M], data: bytes) -> M:
-    """As `read`, for a request that may hold large values: the task yields after it has copied them."""
+    """Like `read`, but yields to the event loop after parsing a large request."""
     message = read(kind, data)
     if len(data) > PIECE:
         await unpatched.sleep(0)
@@ -35,5 +35,5 @@ async def read_large[M: Message](kind: type[M], data: bytes) -> M:
 
 
 def answer(message: Message) -> bytes:
-    """A message as bytes."""
+    """Serialize a response."""
     return bytes(message.SerializeToString())

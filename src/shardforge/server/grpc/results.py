@@ -1,4 +1,4 @@
-"""The bytes of a QueryResult, in pieces: as a tree of messages, a large one would take long to serialize."""
+"""Encodes a QueryResult in pieces, because serializing a large one as a message tree would be slow."""
 
 from __future__ import annotations
 
@@ -19,30 +19,30 @@ from shardforge.v1 import database_pb2 as pb
 
 RESULT_BYTES_MAX = 64 * 1024 * 1024
 RESULT_BYTES = 4 * 1024 * 1024 - 64 * 1024
-"""The largest result unless a client asks for more: gRPC's usual limit, less room for what is around a result."""
+"""The default limit on a result's size: gRPC's usual message limit, minus room for the enclosing message."""
 
 
 class Sink(Protocol):
-    """Takes the pieces of one statement's result."""
+    """Receives the pieces of one statement's result."""
 
     def begin(self, description: bytes) -> None:
-        """Take the columns, which come first."""
+        """Accept the encoded columns, which come first."""
         ...
 
     async def add(self, rows: bytes) -> None:
-        """Take some whole rows. Raises QueryError 54000."""
+        """Accept a piece that consists of whole rows. Raises QueryError 54000."""
         ...
 
 
 class Shape(NamedTuple):
-    """How the rows of one statement are sent."""
+    """The column description and the row writer for the result of one statement."""
 
     columns: Sequence[OutputColumn]
     description: bytes
     writer: RowWriter
 
     async def write(self, rows: list[Row], sink: Sink) -> None:
-        """Give a batch to the sink, whether it is packed or not."""
+        """Encode a batch, packed or not, and pass it to the sink."""
         batch, written = rows if COMPILED else unpacked(rows), 0
         while written < len(batch):
             piece, written = self.writer.piece(batch, written)
@@ -57,10 +57,10 @@ class Shapes:
         self._settings = settings
         self._valid_for: tuple[int, object] = (-1, None)
         self._shapes: dict[int, Shape] = {}
-        """By the identity of the columns, which a shape keeps alive."""
+        """Keyed by the identity of the columns, which the shape keeps alive."""
 
     def of(self, columns: Sequence[OutputColumn]) -> Shape:
-        """The shape of rows of `columns`."""
+        """Return the shape for rows with these columns."""
         settings = self._settings
         catalog = settings.catalog
         now = settings.meaning_version, catalog
@@ -81,14 +81,14 @@ class Shapes:
 
 @lru_cache(maxsize=64)
 def tail_of(tag: str) -> bytes:
-    """The end of a QueryResult: all of one without rows."""
+    """Encode the last fields of a QueryResult. For a statement without rows, this is the whole result."""
     last = tag.rpartition(" ")[2]
     affected = int(last) if last.isdigit() else 0
     return bytes(pb.QueryResult(command_tag=tag, rows_affected=affected).SerializeToString())
 
 
 class Collector:
-    """A sink that keeps the results of a call, up to a limit for all of them together."""
+    """A sink that buffers the results of a call, up to a limit on their total size."""
 
     def __init__(self, bytes_max: int) -> None:
         """`bytes_max` is the request's `max_result_bytes`. Raises QueryError 22023."""
@@ -99,11 +99,11 @@ class Collector:
         self._pieces: list[bytes] = []
 
     def begin(self, description: bytes) -> None:
-        """Keep the columns. Raises QueryError 54000."""
+        """Buffer the columns. Raises QueryError 54000."""
         self._keep(description)
 
     async def add(self, rows: bytes) -> None:
-        """Keep rows. Raises QueryError 54000."""
+        """Buffer rows. Raises QueryError 54000."""
         self._keep(rows)
 
     def _keep(self, piece: bytes) -> None:
@@ -117,11 +117,11 @@ class Collector:
         self._pieces.append(piece)
 
     def finish(self, tag: str) -> list[bytes]:
-        """Hand over the result of the statement that has ended with this command tag."""
+        """Return and clear the result of the statement that ended with this command tag."""
         pieces, self._pieces = self._pieces, []
         return [*pieces, tail_of(tag)]
 
     def take_back(self) -> bool:
-        """Forget all results, because the call is retried."""
+        """Discard all results, because the call is being retried."""
         self._size, self._pieces = 0, []
         return True

@@ -1,4 +1,4 @@
-"""Rows as the field `rows` of a QueryResult, straight from stored rows where they are packed. PURE.
+"""Encodes rows as the `rows` field of a QueryResult, directly from the stored bytes if they are packed. PURE.
 
 This module is written for mypyc. Source: protobuf's encoding, and `Row` and `Value` in `proto/database.proto`.
 """
@@ -45,7 +45,7 @@ _TAGS: Final = {
     oids.FLOAT8: _DOUBLE,
     oids.BYTEA: _BYTES,
 }
-"""The field of `Value` for each type whose cell is its binary form. All others are sent as text."""
+"""The `Value` field for each type whose cell is in binary form. All other types are sent as text."""
 _TEXTS: Final = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.JSON)
 
 
@@ -54,7 +54,7 @@ class RowWriter:
     """Writes the rows of results with these types."""
 
     def __init__(self, types: list[int], settings: TypeSettings, *, writes_cells: bool) -> None:
-        """Without `writes_cells` each value goes through its type's encoder, which is faster in the plain build."""
+        """Without `writes_cells`, each value goes through its type's encoder, which is faster in the plain build."""
         self._tags = bytes([_TAGS.get(oid, _STRING) for oid in types])
         writers = [
             CellWriter(oid if writes_cells and oid != oids.FLOAT4 else 0, oid in _TAGS, settings) for oid in types
@@ -62,7 +62,7 @@ class RowWriter:
         self._columns = Columns(writers, [_encoder(oid, settings) for oid in types])
 
     def piece(self, rows: Sequence[Row], first: int) -> tuple[bytes, int]:
-        """Write rows from number `first` on. Returns their bytes, and the number of the next row."""
+        """Encode rows from index `first` on. Returns their bytes, and the index of the next row."""
         columns = self._columns.of(packing_of(rows))
         out, values, cell = BytesWriter(), BytesWriter(), BytesWriter()
         parts: list[bytes] = []
@@ -98,7 +98,7 @@ def _encoder(oid: int, settings: TypeSettings) -> Encoder:
 def _write_row(
     out: BytesWriter, cell: BytesWriter, row: Row, columns: list[Column], tags: bytes, parts: list[bytes]
 ) -> None:
-    """Write the values of a Row. Of a large one, `out` keeps only the end, and `parts` gets what comes before."""
+    """Write the values of a Row. For a large row, `out` holds only the end, and `parts` gets everything before it."""
     place: i64 = 0
     for column in columns:
         tag: i64 = tags[place]
@@ -159,7 +159,7 @@ def _varint_size(number: i64) -> i64:
 
 
 def _varint(out: BytesWriter, number: i64) -> None:
-    if number < 0:  # as its 64 bits without a sign
+    if number < 0:  # encoded as an unsigned 64-bit value
         out.append(u8(number & 0x7F | 0x80))
         number = (number >> 7) & 0x01FF_FFFF_FFFF_FFFF
     while number > 0x7F:
@@ -169,7 +169,7 @@ def _varint(out: BytesWriter, number: i64) -> None:
 
 
 def delimited(field: int, message: Sequence[bytes]) -> list[bytes]:
-    """A message, given in pieces, as a field of another."""
+    """Encode a message, given in pieces, as a length-delimited field of another message."""
     head = BytesWriter()
     head.append(u8(field * 8 + 2))
     _varint(head, sum(map(len, message)))

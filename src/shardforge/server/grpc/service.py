@@ -1,6 +1,6 @@
-"""The gRPC server: answers DatabaseService, health and reflection on the gateway's socket.
+"""The gRPC server, which serves DatabaseService, health checks and reflection on the gateway's socket.
 
-Every method is served as a stream, because grpcio then calls its handler before it receives the request.
+Every method is served as a stream, because grpcio then calls the handler before it receives the request.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ if TYPE_CHECKING:
     from shardforge.sql.session.process import Origin
 
 Work = Callable[["Instance", Caller, bytes], Awaitable[bytes]]
-"""Answers a request, given as bytes as it came."""
+"""Handles a serialized request, and returns the serialized response."""
 
 SERVICE = "shardforge.v1.DatabaseService"
 HEALTH = "grpc.health.v1.Health"
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
 WINDOW_BYTES = 64 * 1024
-"""What a client may send of a message that no handler reads yet."""
+"""The number of bytes that a client may send of a message that no handler is reading yet."""
 HANDSHAKE_MS = 60_000
 IDLE_MS = 15 * 60_000
 OPTIONS = (
@@ -65,8 +65,8 @@ OPTIONS = (
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 20_000),
-    ("grpc.http2.max_ping_strikes", 0),  # else a client's keepalive pings end its long calls
-    # It counts calls whose objects are not freed yet, and so refuses a client that keeps to STREAMS_MAX.
+    ("grpc.http2.max_ping_strikes", 0),  # else a client's keepalive pings would abort its long calls
+    # This counts calls whose objects are not freed yet, so it would refuse a client that respects STREAMS_MAX.
     ("grpc.http.overload_protection", 0),
     ("grpc.so_reuseport", 0),
 )
@@ -84,7 +84,7 @@ class Call(NamedTuple):
     metadata: Sequence[tuple[str, str | bytes]]
 
     async def send(self, data: bytes) -> None:
-        """Send a message. Before a login it is charged, because the client may never read it."""
+        """Send a message. Before a login its memory is charged, because the client may never read it."""
         if self.connection.ticket.lobby is not None:
             self.reader.stream.keep(len(data))
         await self.context.write(data)
@@ -134,7 +134,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         await self._grpc.start()
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        """The handler of any call: bytes in, bytes out."""
+        """Return the handler for any call. It works on serialized messages."""
         method = self._methods.get(handler_call_details.method, _unknown)
 
         async def handle(_requests: object, context: Context) -> None:
@@ -145,9 +145,9 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             except DatabaseError as error:
                 await _refuse(context, error)
             except grpc.aio.BaseError:
-                raise  # the call has been aborted, or its client has gone
+                raise  # the call was aborted, or its client has disconnected
             except Exception:
-                log.exception("a call ended on an internal error")
+                log.exception("a call failed with an internal error")
                 await _refuse(context, DatabaseError("internal error; see error.log", "XX000"))
 
         return grpc.stream_stream_rpc_method_handler(handle)
@@ -166,7 +166,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             reader.close()
 
     async def stop(self, seconds: float) -> None:
-        """Take no more calls; cancel what still runs after a while."""
+        """Refuse new calls, and cancel those that are still running after `seconds`."""
         self._health.stop()
         await self._grpc.stop(seconds)
         self._sql.idle.clear()
@@ -194,7 +194,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         await call.context.write(await self._sql.execute_transaction(*admitted))
 
     async def _get_cluster_status(self, call: Call) -> None:
-        """Only a superuser sees keys of rows."""
+        """Only a superuser sees row keys in the status."""
         is_superuser = await self._admit_observer(call)
         status = await self._cluster.status()
         shown = status if is_superuser else for_anybody(status)
@@ -234,7 +234,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         try:
             values.address(request.address)
         except ValueError:
-            raise QueryError('the address of a node that joins is "host:port"', "22023") from None
+            raise QueryError('the address of a joining node must be "host:port"', "22023") from None
         if not 0 <= request.node_id <= values.NODE_ID_MAX:
             raise QueryError(f"node_id must be between 0 and {values.NODE_ID_MAX}", "22023")
         joined = await self._cluster.join(request.address, request.token, NodeId(request.node_id), request.node_name)
@@ -262,19 +262,19 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         request = read(pb.OperateRequest, data)
         return answer(pb.OperateResponse(body=await self._cluster.operate(request.method, request.body)))
 
-    # ---- who calls, and who answers --------------------------------------------------------------
+    # ---- authentication and choice of instance ---------------------------------------------------
 
     def _client(self, call: Call) -> Origin:
-        """The client that calls. Raises NetworkError."""
+        """Return the caller's origin. Raises NetworkError if TLS is required but not used."""
         client = call.connection.origin
         assert client is not None, "its connection was joined"
         check_tls(self._sessions.config.security, client, "Use TLS channel credentials, or a command's --tls-ca.")
         return client
 
     async def _admit_observer(self, call: Call) -> bool:
-        """Log in the caller of the status or the metrics, and return whether it is a superuser. Raises DatabaseError.
+        """Log in a caller of the status or the metrics, and return whether it is a superuser. Raises DatabaseError.
 
-        Without a majority a password may be outdated, so it earns only an ordinary role's view.
+        Without a majority the password may be outdated, so it grants only an ordinary role's view.
         """
         sessions, client = self._sessions, self._client(call)
         given = credentials_in(call.metadata)
@@ -284,7 +284,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return (await self._log_in(call, await sessions.for_status(), "")).role.superuser and sessions.serves
 
     async def _serve(self, method: str, work: Work, call: Call) -> None:
-        """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
+        """Authenticate the caller, and respond with the result of `work`.
+
+        Raises DatabaseError, or the error of `work`.
+        """
         instance = await self._sessions.serving()
         caller = await self._log_in(call, instance, "")
         request = await call.reader.only(admit_all)
@@ -297,7 +300,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         await call.context.write(result)
 
     async def _admit_statements[M: Message](self, call: Call, kind: type[M]) -> tuple[Instance, Caller, M]:
-        """Log in the caller of SQL, and read its request. Raises DatabaseError."""
+        """Log in the caller of an SQL call, and read its request. Raises DatabaseError."""
         sessions = self._sessions
         self._client(call)
         follows = sessions.stale_reads is not None and sessions.stale_reads.follows
@@ -320,7 +323,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return Caller(client, given, role, str(dict(call.metadata).get(TRACEPARENT, "")))
 
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
-        """A long request names its database, but is read only for a caller who may log in to at least one."""
+        """Log in to any database. A long request names its database, but is read only after a successful login."""
         sessions, client = self._sessions, self._client(call)
         stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None
         instance = stale or await sessions.serving()
@@ -336,7 +339,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         await self._log_in(call, instance, chosen)
 
     async def _follower(self, message: Any, user: str) -> Instance | None:
-        """The instance that answers the call by follower reads, if it may and can."""
+        """Return the instance that serves the call with follower reads, if that is allowed and possible."""
         stale_reads = self._sessions.stale_reads
         if stale_reads is None or not stale_reads.follows:
             return None
@@ -354,7 +357,7 @@ async def _unknown(call: Call) -> None:
 
 
 async def _refuse(context: Context, error: DatabaseError, statement: int = 0) -> NoReturn:
-    """End the call with a status that tells the error."""
+    """Abort the call with a status that describes the error."""
     trailing: list[tuple[str, str | bytes]] = [
         (SQLSTATE, error.sqlstate),
         (DETAILS, details_of(error, statement)),

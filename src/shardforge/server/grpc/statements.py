@@ -34,16 +34,16 @@ class RevocableSink(Sink, Protocol):
     """The sink of a statement that may be retried."""
 
     def take_back(self) -> bool:
-        """Forget the result. Returns False if the client may have seen a part of it."""
+        """Discard the result. Returns False if the client may already have seen part of it."""
         ...
 
 
 class RepetitionFailed(Exception):  # noqa: N818  # an outcome
-    """A statement cannot be run again, as the transaction with the same commit key has been committed before."""
+    """A statement failed on a rerun, because a transaction with the same commit key has already committed."""
 
 
 class Run:
-    """A call's statements in its session."""
+    """Runs the statements of one call in its session."""
 
     def __init__(self, log: StatementLog, kept: CallSession, call: Call, traceparent: str) -> None:
         self._log = log
@@ -52,15 +52,15 @@ class Run:
         self._session = kept.session
         self._call = call
         self.failure: DatabaseError | None = None
-        """The error that a statement failed with, before it was cancelled too."""
+        """The error of a failed statement. It takes precedence if the call is cancelled afterwards."""
 
     @property
     def repeats(self) -> bool:
-        """Whether a transaction with the session's commit key has been committed before."""
+        """Whether a transaction with the session's commit key has already committed."""
         return self._session.has_repeated_key
 
     async def control(self, sql: str) -> None:
-        """Run a statement of ours."""
+        """Run an internal statement, such as BEGIN."""
         await self._guarded(sql, partial(self._plain, sql))
 
     async def _plain(self, sql: str) -> None:
@@ -71,12 +71,12 @@ class Run:
     def statement(self, sql: str, values: Sequence[pb.Value], sink: Sink, *, own: bool = False) -> Awaitable[str]:
         """Run a statement to its last row, and return its command tag. Raises DatabaseError.
 
-        It has its `own` transaction, or the call's.
+        With `own`, it runs in its own transaction instead of the call's.
         """
         return self._guarded(sql, lambda: preemptible(self._whole(sql, values, sink, own=own)))
 
     async def alone(self, sql: str, values: Sequence[pb.Value], sink: RevocableSink) -> str:
-        """As `statement`, in a transaction of its own, which is committed."""
+        """Like `statement`, but in its own transaction, which is then committed."""
 
         async def attempt() -> str:
             self.failure = None
@@ -122,7 +122,7 @@ class Run:
         return self._session.catalog_functions().regtype_in(name)
 
     async def _send(self, outcome: Outcome, sink: Sink) -> str:
-        """Give the rows to the sink, and return the command tag."""
+        """Pass the rows to the sink, and return the command tag."""
         if outcome.columns is None:
             return outcome.complete(0)
         shape, count = self._kept.shapes.of(outcome.columns), 0
@@ -138,16 +138,16 @@ class Run:
         return f"SELECT {count}" if tag == "SELECT" else tag
 
     async def commit(self, *, withholds_rows: bool = False) -> None:
-        """Commit. Raises DatabaseError, and CancelledError only if nothing was committed.
+        """Commit. Raises DatabaseError, and raises CancelledError only if nothing was committed.
 
-        `withholds_rows`: the client gets no rows if the commit key turns out to be a repeated one.
+        `withholds_rows` means that the client gets no rows if the commit key turns out to be a duplicate.
         """
         if withholds_rows:
             self._session.has_shown_writes = False
         await self._guarded("COMMIT", self._session.commit, interruptible=False)
 
     def notices(self) -> list[pb.Notice]:
-        """Take the notices that the session has queued beside its results."""
+        """Return and clear the notices that the session has queued."""
         found = [
             pb.Notice(
                 severity=severity,
@@ -162,7 +162,7 @@ class Run:
         return found
 
     async def _guarded[T](self, sql: str, work: Callable[[], Awaitable[T]], *, interruptible: bool = True) -> T:
-        """`work` under the session's statement timeout. What fails is rolled back and written down."""
+        """Run `work` under the session's statement timeout. A failure is rolled back and logged."""
         session = self._session
         session.begin_statement(sql)
         milliseconds = session.settings.statement_timeout_ms if interruptible else 0
@@ -202,4 +202,7 @@ def _no_transaction_control(*, own: bool) -> QueryError:
         return unsupported(
             "a transaction over several calls", hint="Use ExecuteTransaction, which takes all its statements at once."
         )
-    return unsupported("transaction control inside ExecuteTransaction", hint="It begins and commits by itself.")
+    return unsupported(
+        "transaction control inside ExecuteTransaction",
+        hint="ExecuteTransaction begins and commits the transaction itself.",
+    )

@@ -1,4 +1,4 @@
-"""The calls that are on their way from a connection to a handler."""
+"""Tracks the gRPC calls that have arrived on a connection but have not reached their handler yet."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ if TYPE_CHECKING:
 
 
 class Unhandled:
-    """grpcio starts one handler at a time, in the order of arrival, so under a flood this is a queue."""
+    """The calls that wait for a handler. grpcio starts one at a time, in order, so under load this is a queue."""
 
     def __init__(self) -> None:
         self._numbers = count()
         self._streams: dict[str, tuple[int, Stream]] = {}
-        """By their tags, with the number of their arrival."""
+        """Keyed by tag, each with its arrival number."""
         self._firsts: dict[Stream, int] = {}
-        """Those that are the first call of their connection."""
+        """The calls that are the first of their connection."""
 
     def __len__(self) -> int:
         return len(self._streams)
@@ -26,14 +26,17 @@ class Unhandled:
         return stream.tag in self._streams
 
     def add(self, stream: Stream, *, is_first: bool) -> None:
-        """A call has begun."""
+        """Register a new call."""
         number = next(self._numbers)
         self._streams[stream.tag] = number, stream
         if is_first:
             self._firsts[stream] = number
 
     def take(self, tag: str) -> Stream | None:
-        """The call of a handler. A first call behind it has moved up, which the lobby counts as progress."""
+        """Remove and return the call with this tag, for its handler.
+
+        The first calls of other connections behind it move up in the queue, which the lobby counts as progress.
+        """
         if tag not in self._streams:
             return None
         number, stream = self._streams[tag]
@@ -44,6 +47,6 @@ class Unhandled:
         return stream
 
     def discard(self, stream: Stream) -> None:
-        """A call needs no handler any more."""
+        """Remove a call that no longer needs a handler."""
         self._streams.pop(stream.tag, None)
         self._firsts.pop(stream, None)

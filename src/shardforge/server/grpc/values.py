@@ -1,6 +1,6 @@
-"""The parameters of a request, as the bytes of the wire protocol.
+"""Converts the parameters of a gRPC request into their PostgreSQL wire format.
 
-Parameters take the way of PostgreSQL's Bind, so that what is refused there is refused here, in the same words.
+They then take the same path as those of a Bind message, so invalid values are rejected with the same errors.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from shardforge.sql.types import oids
 from shardforge.v1 import database_pb2 as pb
 
 TypeNamed = Callable[[str], int]
-"""The oid of a type by its name; raises QueryError 42704."""
+"""Returns the oid of a type by name. Raises QueryError 42704."""
 
 _TEXT, _BINARY = 0, 1
 _INT4 = range(-(1 << 31), 1 << 31)
 
 
 class Parameters(NamedTuple):
-    """The parameters as Parse and Bind would have been given them."""
+    """The parameters in the form in which Parse and Bind would receive them."""
 
     types: tuple[int, ...]
-    """0: whatever the statement makes of it."""
+    """0 means that the type is inferred from the statement."""
     values: list[bytes | None]
     formats: tuple[int, ...]
 
 
 def parameters_of(values: Sequence[pb.Value], type_named: TypeNamed) -> Parameters:
-    """The parameters of a request. Raises QueryError."""
+    """Convert the parameters of a request. Raises QueryError."""
     found = [_parameter(value, type_named) for value in values]
     types = tuple(oid for oid, _, _ in found)
     return Parameters(

@@ -1,8 +1,8 @@
-"""This package connects nodes over TCP: it carries frames and calls.
+"""Connects nodes over TCP, and carries one-way frames and request/response calls between them.
 
-`network` implements `ports.Network`, which is all that the rest of a node sees. `opening` makes the handshake;
-`outgoing` and `incoming` are the two sides of a connection.
+`network` implements `ports.Network`, which is the only interface that the rest of a node uses. `opening` performs the
+handshake. `outgoing` and `incoming` are the two sides of a connection.
 
-Invariants: a node sends on the connection that it has dialled. Frames may be lost, as their queue is bounded. A call
-ends with an answer or a DatabaseError.
+Invariants: a node sends on the connection that it dialled. Frames may be lost, because their queue is bounded. Every
+call ends with a response or a DatabaseError.
 """

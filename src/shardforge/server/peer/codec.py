@@ -1,10 +1,10 @@
-"""How nodes introduce themselves, or refuse each other. PURE.
+"""Encodes the handshake messages with which nodes identify themselves or refuse each other. PURE.
 
-A connection begins with `MAGIC` and a byte that says whether TLS follows. After that everything is a frame, and the
-first one is a HELLO. Bytes that are not this raise NetworkError 08P01.
+A connection starts with `MAGIC` and a byte that indicates whether TLS follows. Everything after that is a frame, and
+the first frame is a HELLO. Malformed input raises NetworkError 08P01.
 
-Where both sides hold a cluster key, they prove it to each other. The dialler proves it first, so a stranger gets
-nothing to guess the key from:
+If both sides have a cluster key, they prove it to each other. The dialler goes first, so an unauthenticated peer gets
+no data from which to guess the key:
 
     dialler:   HELLO with a nonce                 PROOF
     answerer:                     CHALLENGE             HELLO with a proof, if the dialler's was right
@@ -28,41 +28,42 @@ MAGIC = b"SFPEER1\n"
 TLS = b"T"
 CLEAR = b"C"
 REFUSED = b"R"
-"""After the magic: the byte of whoever dials (`TLS` or `CLEAR`), answered with the same byte, or `REFUSED`."""
+"""After the magic, the dialler sends `TLS` or `CLEAR`. The other side responds with the same byte, or `REFUSED`."""
 OPENING_BYTES = len(MAGIC) + 1
 
 LOWEST_VERSION = int(OLDEST)
 HIGHEST_VERSION = int(NEWEST)
-"""Members speak nothing below their cluster's version. Up to version 2, one node held the locks and commits of all."""
+"""Members use no protocol version below their cluster's. Up to version 2, one node held all locks and commits."""
 
 HELLO_BYTES_MAX = 64 * 1024
-"""More than this is not read from a node that has not said who it is."""
+"""The maximum number of bytes read from a node that has not identified itself."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of the node that speaks. A node that does not belong to a cluster yet has no `cluster_id`."""
+    """The identity of the sending node. A node that has not joined a cluster yet has no `cluster_id`."""
 
     cluster_id: str
     node: int
     lowest: int = LOWEST_VERSION
     highest: int = HIGHEST_VERSION
     unused: bytes | None = None
-    """This keeps the layout of earlier versions, whose nodes can so be told why they are refused."""
+    """Preserves the layout of earlier versions, so that their nodes can be sent the reason for a refusal."""
     nonce: bytes = b""
-    """A dialler that holds a cluster key sends random bytes, and so asks for a challenge."""
+    """Random bytes from a dialler that has a cluster key. They request a challenge."""
     proof: bytes = b""
-    """The answerer proves the key with this."""
+    """The answerer's proof of the key."""
     address: str = ""
-    """Where a member that dials is reached, for a node that has lost its disk and with it all addresses."""
+    """The address of a dialling member, for a node that has lost its disk and therefore all addresses."""
     claim: int = 0
     run: str = ""
-    """With these, two processes that have one id are told apart (`cluster.claims`)."""
+    """`claim` and `run` distinguish two processes that have the same node id (`cluster.claims`)."""
 
 
 def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:
-    """The dialler's proof and the answerer's, for the payload of the dialler's HELLO.
+    """Compute the dialler's and the answerer's proof for the payload of the dialler's HELLO.
 
-    They name the `dialled` node, 0 for any, so that whoever takes a member's address cannot pass them on to another.
+    The proofs include the `dialled` node, or 0 for any, so an attacker at one member's address cannot relay them to
+    another.
     """
     said = _encoder.encode((hello, challenge, dialled))
     dialler, answerer = (hmac.digest(secret.encode(), side + said, "sha256") for side in (b"D", b"A"))
@@ -70,7 +71,7 @@ def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[b
 
 
 def check_versions(mine: Hello, theirs: Hello) -> None:
-    """Raise NetworkError 08P01 when the two have no version of the protocol in common."""
+    """Raise NetworkError 08P01 if the two nodes have no protocol version in common."""
     if theirs.highest < LOWEST_VERSION and not theirs.cluster_id:  # a command, or a node that wants to join
         raise NetworkError(
             f"this program's release is too old for the node that it has called: install release {NEWEST.label}",
@@ -96,34 +97,34 @@ _hello_decoder = msgspec.msgpack.Decoder(Hello)
 
 
 def hello_frame(hello: Hello) -> bytes:
-    """A HELLO."""
+    """Encode a HELLO frame."""
     return frame(HELLO, hello_payload(hello))
 
 
 def hello_payload(hello: Hello) -> bytes:
-    """The payload of a HELLO."""
+    """Encode the payload of a HELLO."""
     return _encoder.encode(hello)
 
 
 def read_hello(payload: bytes) -> Hello:
-    """The HELLO in a payload. Raises NetworkError 08P01."""
+    """Decode the payload of a HELLO. Raises NetworkError 08P01."""
     try:
         hello = _hello_decoder.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise malformed(f"a hello: {error}") from None
     if not 0 <= hello.node < 1 << 16 or not 0 <= hello.lowest <= hello.highest:
-        raise malformed("a hello of an impossible node")
+        raise malformed("a hello with an invalid node id or version range")
     return hello
 
 
 def refusal_frame(error: DatabaseError) -> bytes:
-    """A REFUSAL: why the other side may not come in."""
+    """Encode a REFUSAL frame, which carries the reason why the other side is rejected."""
     return frame(REFUSAL, encode_error(error))
 
 
 def read_refusal(received: Frame) -> DatabaseError:
-    """The error in a REFUSAL. Raises NetworkError 08P01 for another frame."""
+    """Decode the error in a REFUSAL. Raises NetworkError 08P01 for any other kind of frame."""
     kind, payload = received
     if kind != REFUSAL:
-        raise malformed(f"a frame of kind {kind} in place of a hello")
+        raise malformed(f"a frame of kind {kind} instead of a hello")
     return decode_error(payload)

@@ -1,4 +1,7 @@
-"""A node's end of the network, whatever carries its messages: who it says that it is, and whom it answers."""
+"""A node's network endpoint, independent of the transport: its identity, its handlers, and who may call them.
+
+A *stranger* is a caller that presents no cluster id, such as a command or a node that wants to join.
+"""
 
 from __future__ import annotations
 
@@ -22,38 +25,40 @@ CALLERS_MAX = 16
 
 
 class Traffic(NamedTuple):
-    """What a node has sent since its start."""
+    """The counts of what a node has sent since it started."""
 
     frames_sent: int
     frames_dropped: int = 0
-    """Frames that were never sent: there was nobody to send them to, or too much was waiting."""
+    """Frames that were never sent, because the destination was unknown or unreachable, or the queue was full."""
     reconnects: int = 0
 
 
 class Endpoint(Network):
-    """The part that TCP (`network.py`) and the simulator's network share."""
+    """The base class of the TCP network (`network.py`) and the simulator's network."""
 
     def __init__(self, node: NodeId, cluster_id: str, run: str) -> None:
         self.node = node
         self.cluster_id = cluster_id
-        """Empty until this node belongs to a cluster; it may then only `ask`."""
+        """Empty until this node has joined a cluster. Until then it may only use `ask`."""
         self.claims = Claims(run)
         self.frames_received = 0
         self.own_problem: Callable[[], str] = lambda: ""
-        """Says what is wrong with this node's certificate."""
+        """Returns a description of the problem with this node's certificate, if any."""
         self.own_address: Callable[[], str] = lambda: ""
         self.cluster_version: Callable[[], ClusterVersion] = lambda: OLDEST
-        """Members whose releases do not know it are refused."""
+        """Members whose release does not support this version are refused."""
         self.is_private = False
-        """Whether every connection must prove the cluster key or show a certificate, also one that only asks."""
+        """Whether every connection, even one that only uses `ask`, must prove the cluster key or present a
+        certificate.
+        """
         self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
-        """Says whether a caller without a key is an operator all the same."""
+        """Returns whether a caller without a key is nevertheless trusted as an operator."""
         self.callers: set[str] = set()
-        """The addresses of the first members of any cluster that have dialled this node."""
+        """The addresses of the first members, of any cluster, that have dialled this node."""
         self.foreign_callers: dict[str, tuple[str, Standing]] = {}
-        """The cluster and the standing of members of other clusters that have dialled this node, by address."""
+        """The cluster id and the standing of members of other clusters that have dialled this node, by address."""
         self.last_foreign_caller = ""
-        """The address of the last one, even if it has proved nothing."""
+        """The address of the latest such caller, even if it was unauthenticated."""
         self.greetings_failed = 0
         self._operations: set[str] = set()
         self._key = ClusterKey()
@@ -64,50 +69,50 @@ class Endpoint(Network):
         self._closed = False
 
     def use_key(self, key: ClusterKey) -> None:
-        """Prove this key from now on."""
+        """Use this cluster key from now on."""
         self._key = key
 
     def note_foreign(self, address: str, cluster_id: str, standing: Standing) -> None:
-        """Remember that a member of another cluster has dialled this node."""
+        """Record that a member of another cluster has dialled this node."""
         self.last_foreign_caller = address
         if standing is not Standing.UNKNOWN and len(self.foreign_callers) < CALLERS_MAX:
             self.foreign_callers[address] = cluster_id, standing
 
     def take_frame(self, node: NodeId, frame: bytes) -> None:
-        """A frame has come."""
+        """Deliver a received frame."""
         self.frames_received += 1
         self._take(node, frame)
 
     def tell(self, node: NodeId, method: str, body: bytes) -> None:
-        """A call that is not waited for, and may fail."""
+        """Make a call without waiting for its response. Failures are ignored."""
         self.call(node, method, body).add_done_callback(lambda answer: answer.cancelled() or answer.exception())
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Set the handler of the frames that arrive."""
+        """Set the handler for received frames."""
         self._take = handler
 
     def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler that is told when either connection with a node has ended."""
+        """Set the callback for the end of either connection with a node."""
         self._break = handler
 
     def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler that is told when the connection from a node has broken."""
+        """Set the callback for the loss of the connection from a node."""
         self._lose = handler
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Set the handler of the calls of one method."""
+        """Set the handler for calls of one method."""
         self._handlers.of_members[method.encode()] = handler
 
     # ---- nodes that belong to no cluster yet -----------------------------------------------------
 
     def serve_strangers(self, method: str, handler: StrangerHandler, watch: OperatorWatch | None = None) -> None:
-        """Let `handler` answer a method for whoever belongs to no cluster. `watch` runs each such call."""
+        """Let `handler` serve a method for callers that belong to no cluster. `watch` wraps each such call."""
         self._handlers.of_strangers[method.encode()] = handler
         if watch is not None:
             self._handlers.watches[method.encode()] = watch
 
     def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """Answer a method for processes that prove what members have to, whether or not they hold an id."""
+        """Serve a method for processes that authenticate like members, whether or not they hold a node id."""
 
         async def checked(standing: Standing, body: bytes) -> bytes:
             if self._key.required and standing < Standing.PROVEN:
@@ -117,7 +122,7 @@ class Endpoint(Network):
         self.serve_strangers(method, checked)
 
     def open_to_operators(self, method: str, watch: OperatorWatch) -> None:
-        """Answer a method of members also for commands with the key or a certificate, and for trusted ones."""
+        """Also serve a members' method to commands that have the key or a certificate, or that are trusted."""
 
         async def handler(standing: Standing, body: bytes) -> bytes:
             if standing is Standing.UNKNOWN:
@@ -129,7 +134,7 @@ class Endpoint(Network):
         self.serve_strangers(method, handler, watch)
 
     def defer_trust(self, method: str, wait: Callable[[], Awaitable[None]]) -> None:
-        """Let an unknown caller of a method `wait` until this node can tell whether it trusts the caller."""
+        """Make an unknown caller of a method `wait` until this node can decide whether it trusts the caller."""
 
         async def trusts(transport: asyncio.BaseTransport) -> bool:
             await wait()
@@ -138,13 +143,13 @@ class Endpoint(Network):
         self._handlers.late_trust[method.encode()] = trusts
 
     async def operate(self, method: str, body: bytes) -> bytes:
-        """Answer a method that is open to operators. Raises DatabaseError."""
+        """Run a method that is open to operators. Raises DatabaseError."""
         if method not in self._operations:
             raise unknown(method.encode())
         answer = self._handlers.of_members[method.encode()](NodeId(0), body)
         return answer if isinstance(answer, bytes) else await answer
 
-    # ---- the carrier's part, besides `ports.Network` ---------------------------------------------
+    # ---- implemented by the transport, in addition to `ports.Network` ----------------------------
 
     @property
     @abstractmethod
@@ -153,23 +158,23 @@ class Endpoint(Network):
 
     @abstractmethod
     def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
-        """Where `node` is reached from now on."""
+        """Set the address at which `node` is reached."""
 
     @abstractmethod
     async def ask(self, address: str, method: str, body: bytes, timeout: float, *, proves: bool = True) -> bytes:
-        """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError."""
+        """Call a method that is open to non-members, on whichever node is at `address`. Raises DatabaseError."""
 
     @abstractmethod
     def traffic(self) -> Traffic:
-        """The counts for the metrics."""
+        """Return the counts for the metrics."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Send and answer nothing more."""
+        """Stop sending and responding."""
 
     def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
-        """Use these certificates from now on, if the carrier has connections."""
+        """Use these certificates from now on, if the transport has connections."""
 
     async def hello_of(self, address: str) -> Hello:
-        """How the node at an address introduces itself, if the carrier has connections. Raises DatabaseError."""
+        """Return the HELLO of the node at an address, if the transport has connections. Raises DatabaseError."""
         raise NetworkError(f"no connection can be made to {address}", "08006")

@@ -1,10 +1,10 @@
-"""Frames, calls and answers as bytes. PURE.
+"""Encodes and decodes the frames, calls and responses between nodes. PURE.
 
     length of the payload (4) | kind (1) | CRC32C over length, kind and payload (4) | payload
 
 The payload of a CALL is its id (8), the length of the method's name (1), the name and the body. The payload of an
-ANSWER or an ERROR is the id of the call (8) and the body. All integers are big-endian. Other bytes raise NetworkError
-08P01: the connection that they came on is closed, and nothing else happens.
+ANSWER or an ERROR is the id of the call (8) and the body. All integers are big-endian. Malformed input raises
+NetworkError 08P01, which closes that connection and has no other effect.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ PROOF: Final = 8
 
 HEADER_BYTES: Final = 9
 BEFORE_BODY_BYTES_MAX: Final = 9 + 255
-"""The most bytes before a payload's body: the id of a call, and a method's name."""
+"""The maximum number of bytes before a payload's body: a call id and a method name."""
 PAYLOAD_BYTES_MAX: Final = 1 << 30
 LARGE_BYTES: Final = 1 << 20
-"""A larger payload is put together on a thread."""
+"""A larger payload is assembled on a thread."""
 JOINED_BYTES_MAX: Final = 4096
-"""To copy a smaller payload behind its head takes less time than a second call for the checksum."""
+"""Up to this size, concatenating the payload with its header is faster than a second checksum call."""
 
 Frame = tuple[int, bytes]
 """A kind and a payload."""
@@ -54,12 +54,12 @@ _crc_on: Final = google_crc32c.extend
 
 
 def malformed(what: str) -> NetworkError:
-    """The error for bytes that no node sends."""
+    """Return the error for malformed input."""
     return NetworkError(f"malformed message between nodes: {what}", "08P01")
 
 
 def parts(kind: int, first: bytes, rest: bytes) -> tuple[bytes, bytes]:
-    """A frame whose payload is `first` and `rest`, in two parts. `rest` may be large, and is not copied."""
+    """Encode a frame whose payload is `first` + `rest`, in two parts. `rest` may be large, and is not copied."""
     length = len(first) + len(rest)
     if length > PAYLOAD_BYTES_MAX:
         raise NetworkError(f"a message of {length} bytes to another node is too large", "54000")
@@ -69,7 +69,7 @@ def parts(kind: int, first: bytes, rest: bytes) -> tuple[bytes, bytes]:
 
 
 def frame(kind: int, payload: bytes) -> bytes:
-    """A whole frame."""
+    """Encode a whole frame."""
     return b"".join(parts(kind, b"", payload))
 
 
@@ -82,7 +82,7 @@ def _call_id(payload: bytes) -> int:
 
 
 def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
-    """How long the payload of the frame at `offset` is. Raises NetworkError for an unknown kind or too long a one."""
+    """Return the payload length of the frame at `offset`. Raises NetworkError for a bad kind or length."""
     length, kind = _uint32(data, offset), data[offset + 4]
     if not HELLO <= kind <= PROOF:
         raise malformed(f"a frame of kind {kind}")
@@ -92,7 +92,7 @@ def payload_length(data: bytes, offset: int, payload_bytes_max: int) -> int:
 
 
 def read_frame(data: bytes, offset: int, end: int) -> Frame:
-    """The frame between two offsets. Raises NetworkError when it was damaged on its way."""
+    """Decode the frame between two offsets. Raises NetworkError if it was corrupted in transit."""
     payload = data[offset + HEADER_BYTES : end]
     if len(payload) <= JOINED_BYTES_MAX and _crc_of(data[offset : offset + 5] + payload) == _uint32(data, offset + 5):
         return data[offset + 4], payload
@@ -100,7 +100,7 @@ def read_frame(data: bytes, offset: int, end: int) -> Frame:
 
 
 def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
-    """The kind of a frame, whose payload is given in pieces. Raises NetworkError when it was damaged on its way."""
+    """Verify the checksum of a frame whose payload is in pieces, and return its kind. Raises NetworkError."""
     length, kind, crc = _HEADER.unpack(header)
     found = _crc_of(_pack_head(length, kind))
     for piece in payload:
@@ -111,20 +111,20 @@ def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
 
 
 class FrameReader:
-    """Cuts a stream into frames. Holds at most one that is incomplete."""
+    """Splits a byte stream into frames. It buffers at most one incomplete frame."""
 
     def __init__(self, payload_bytes_max: int = PAYLOAD_BYTES_MAX) -> None:
         self._pieces: list[bytes] = []
-        """The bytes that are held, as they came."""
+        """The buffered bytes, in the pieces in which they arrived."""
         self._held = 0
         self._needed = 0
-        """Do not look at the pieces before they have this many bytes."""
+        """The pieces are not parsed until they total this many bytes."""
         self._large = b""
-        """The header of a large frame, whose payload alone is in the pieces; empty: there is none."""
+        """The header of a pending large frame, in which case the pieces start with its payload. Otherwise empty."""
         self._payload_bytes_max = payload_bytes_max
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that `data` completes. Raises NetworkError 08P01."""
+        """Return the frames that `data` completes. Raises NetworkError 08P01."""
         if self._held or self._large:
             self._pieces.append(data)
             self._held += len(data)
@@ -154,34 +154,34 @@ class FrameReader:
 
     @property
     def has_large(self) -> bool:
-        """Whether all of a large frame is here. Nothing more is cut until `behind_large`."""
+        """Whether a large frame has fully arrived. No further frames are parsed until `behind_large` is called."""
         return bool(self._large) and self._held >= self._needed
 
     def large_frame(self) -> tuple[bytes, list[bytes]]:
-        """The header of the large frame, and its payload in pieces."""
+        """Return the header of the large frame, and its payload in pieces."""
         return self._large, sliced.divided(self._pieces, self._needed)[0]
 
     def behind_large(self) -> list[Frame]:
-        """Drop the large frame; the whole ones behind it. Raises NetworkError 08P01."""
+        """Drop the large frame, and return the complete frames after it. Raises NetworkError 08P01."""
         rest = sliced.divided(self._pieces, self._needed)[1]
         self._large, self._pieces, self._held = b"", [], 0
         return self._cut(b"".join(rest))
 
 
 def body_start(kind: int, first: bytes) -> int:
-    """Where the body is in a payload that begins so."""
+    """Return the offset of the body in a payload that starts with `first`."""
     if kind == CALL:
         return _CALL_BYTES + first[_ID_BYTES]
     return _ID_BYTES if kind in (ANSWER, ERROR) else 0
 
 
 def call(call_id: int, method: bytes, body: bytes) -> tuple[bytes, bytes]:
-    """A CALL, in two parts."""
+    """Encode a CALL, in two parts."""
     return parts(CALL, _pack_call(call_id, len(method)) + method, body)
 
 
 def read_call(payload: bytes) -> Call:
-    """The call in a payload. Raises NetworkError 08P01."""
+    """Decode the payload of a CALL. Raises NetworkError 08P01."""
     size = len(payload)
     if size < _CALL_BYTES:
         raise malformed("a call that ends early")
@@ -192,12 +192,12 @@ def read_call(payload: bytes) -> Call:
 
 
 def answer(kind: int, call_id: int, body: bytes) -> tuple[bytes, bytes]:
-    """An ANSWER, or with an encoded error an ERROR, in two parts."""
+    """Encode an ANSWER, or an ERROR with an encoded error as its body, in two parts."""
     return parts(kind, _pack_id(call_id), body)
 
 
 def read_answer(payload: bytes) -> tuple[int, bytes]:
-    """The id and the body of an ANSWER or ERROR. Raises NetworkError 08P01."""
+    """Decode the call id and the body of an ANSWER or ERROR. Raises NetworkError 08P01."""
     if len(payload) < _ID_BYTES:
         raise malformed("an answer that ends early")
     return _call_id(payload), payload[_ID_BYTES:]

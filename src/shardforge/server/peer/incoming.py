@@ -1,7 +1,7 @@
-"""The receiving side of a connection that another node has dialled: frames are taken, calls are answered.
+"""The receiving side of a connection that another node dialled. It delivers frames and responds to calls.
 
-A handler that returns bytes has answered: that costs no task. What others return is awaited. All answers of one pass of
-the event loop leave in one write.
+A handler that returns bytes has responded synchronously, which needs no task. Any other return value is awaited. All
+responses of one event loop iteration are sent in one write.
 """
 
 from __future__ import annotations
@@ -25,35 +25,35 @@ from shardforge.server.peer.large_frames import Frames, join_large
 from shardforge.server.peer.opening import Standing
 
 WAITING_MAX = 8192
-"""Calls of one node that wait here for their answers."""
+"""The maximum number of calls from one node that may be in progress."""
 UNREAD_BYTES_MAX = 64 * 1024 * 1024
-"""Answers that a node has not read yet; past this, its calls are refused."""
+"""The limit on responses that a node has not read yet. Beyond it, that node's calls are refused."""
 CALL_BYTES = 8 * 1024
-"""The memory of a call that waits, without its body."""
+"""The memory of a call in progress, excluding its body."""
 
 StrangerHandler = Callable[[Standing, bytes], Awaitable[bytes]]
 OperatorWatch = Callable[[str, Standing, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
-"""Takes a method, the standing and the address of its caller, and the work that answers it. It returns the answer."""
+"""Wraps a call, given its method, the caller's standing and address, and the work. Returns the response."""
 
 log = logging.getLogger("shardforge.peer")
 
 
 class Handlers:
-    """The calls that this node answers, and whom it answers."""
+    """The call handlers of this node, grouped by who may call them."""
 
     def __init__(self) -> None:
         self.of_members: dict[bytes, CallHandler] = {}
-        """The handlers for members of the cluster, by the method's name."""
+        """The handlers for members of the cluster, by method name."""
         self.waiting: set[asyncio.Future[bytes]] = set()
-        """Answers that have yet to come."""
+        """The pending responses."""
         self.of_strangers: dict[bytes, StrangerHandler] = {}
-        """These answer whoever belongs to no cluster, and decide themselves how far to believe it."""
+        """The handlers for callers that belong to no cluster. Each decides for itself how far to trust the caller."""
         self.watches: dict[bytes, OperatorWatch] = {}
         self.late_trust: dict[bytes, Callable[[asyncio.BaseTransport], Awaitable[bool]]] = {}
-        """By method: whether a caller that was unknown when it dialled is trusted after all."""
+        """By method, a check whether a caller that was unknown when it dialled is trusted after all."""
 
     def of_stranger(self, method: bytes) -> StrangerHandler:
-        """The handler for a node of no cluster. Raises NetworkError."""
+        """Return the handler for a caller that belongs to no cluster. Raises NetworkError."""
         if method in self.of_strangers:
             return self.of_strangers[method]
         if method not in self.of_members:
@@ -62,13 +62,13 @@ class Handlers:
 
 
 def unknown(method: bytes) -> NetworkError:
-    """The error for a method without a handler."""
+    """Return the error for a method without a handler."""
     name = method.decode(errors="replace")
     return NetworkError(f'the other node does not answer "{name}"', "08P01", hint="Its version may be an older one.")
 
 
 class Incoming(asyncio.Protocol):
-    """One connection that another node dialled. A `stranger`, of no cluster yet, may call what is open to it."""
+    """One connection that another node dialled. A `stranger` (a non-member) may call only the methods open to it."""
 
     def __init__(
         self,
@@ -81,13 +81,13 @@ class Incoming(asyncio.Protocol):
         *,
         stranger: bool,
     ) -> None:
-        """`take` gets the frames, and `lost` is told of the connection's end."""
+        """`take` receives the frames, and `lost` is called when the connection ends."""
         self.node = node
         self.standing = standing
         self.run = ""
-        """The `Hello.run` of the process that has dialled."""
+        """The `Hello.run` of the dialling process."""
         self.secret = ""
-        """The cluster key's secret that it has proved."""
+        """The secret of the cluster key that the caller proved."""
         self.transport: asyncio.Transport
         self._handlers = handlers
         self._take = take
@@ -96,9 +96,9 @@ class Incoming(asyncio.Protocol):
         self._reader = FrameReader(HELLO_BYTES_MAX) if stranger else FrameReader()
         self._ticket = ticket
         self._is_anonymous = stranger and standing is Standing.UNKNOWN
-        """Whether the caller has proved nothing. It stays in the lobby then."""
+        """Whether the caller is unauthenticated. It then stays in the lobby."""
         self._received = 0
-        """The bytes that it has sent since no call of its waited."""
+        """The bytes received since the caller last had no call in progress."""
         self._waiting = 0
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -107,7 +107,7 @@ class Incoming(asyncio.Protocol):
         self._lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """There is a connection."""
+        """Start serving. An authenticated caller leaves the lobby."""
         self.transport = cast("asyncio.Transport", transport)
         if self._is_anonymous:
             self._ticket.advance()
@@ -116,7 +116,7 @@ class Incoming(asyncio.Protocol):
             self._ticket.release()
 
     def data_received(self, data: bytes) -> None:
-        """Take frames, and answer the calls that need not wait."""
+        """Deliver frames, and respond to the calls that need not wait."""
         if self._is_anonymous:
             self._received = len(data) + (self._received if self._waiting else 0)
         had_large = self._reader.has_large
@@ -136,41 +136,41 @@ class Incoming(asyncio.Protocol):
             self._flush()
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
-        """`large_body` is not in the payload."""
+        """For a large frame, the body is in `large_body` and not in the payload."""
         if self._is_anonymous and not self._ticket.hold(self._held()):
-            raise NetworkError("too many calls from a caller that has proved nothing", "53300")
+            raise NetworkError("too many calls from an unauthenticated caller", "53300")
         if kind == frames.CALL:
             call_id, method, body = frames.read_call(payload)
             self._answer(call_id, method, large_body or body)
         elif kind == frames.FRAME and not self._stranger:
             self._take(self.node, large_body or payload)
         else:
-            raise frames.malformed(f"a frame of kind {kind} where none is due")
+            raise frames.malformed(f"an unexpected frame of kind {kind}")
 
     def _held(self) -> int:
-        """The memory of the calls under way, and of the answers that were not read."""
+        """Return the memory of the calls in progress and of the unread responses."""
         calls = self._waiting + len(self._unsent)
         return self._received + calls * CALL_BYTES + self._unsent_bytes + self.transport.get_write_buffer_size()
 
     def pause_writing(self) -> None:
-        """The other node does not read."""
+        """Hold back responses, because the other node is not reading."""
         self._writable = False
 
     def resume_writing(self) -> None:
-        """The other node reads again."""
+        """Send the responses that were held back."""
         self._writable = True
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Nothing more will come, and no answer arrives."""
+        """Drop the unsent responses, and report the loss."""
         self._lost = True
         self._unsent.clear()
         self._tell_lost(self)
 
-    # ---- answers ---------------------------------------------------------------------------------
+    # ---- responses -------------------------------------------------------------------------------
 
     def try_send(self, frame: bytes) -> bool:
-        """Write a small frame at once, unless it would have to wait behind long answers."""
+        """Write a small frame immediately. Returns False if it would have to queue behind long responses."""
         if not self._writable or self.transport.is_closing():
             return False
         self.transport.write(frames.frame(frames.FRAME, frame))
@@ -199,7 +199,7 @@ class Incoming(asyncio.Protocol):
                 self._send(frames.ANSWER, call_id, answer)
             else:
                 self._await(call_id, method, answer)
-        except Exception as error:  # noqa: BLE001  # whatever it is, the caller must not wait for its answer
+        except Exception as error:  # noqa: BLE001  # the caller must get a response to any failure
             self._refuse(call_id, method, error)
 
     def _await(self, call_id: int, method: bytes, answer: Awaitable[bytes]) -> None:
@@ -208,14 +208,14 @@ class Incoming(asyncio.Protocol):
             coming.cancel()
             raise NetworkError("too many calls are under way", "53300")
         self._waiting += 1
-        self._handlers.waiting.add(coming)  # so that it is not collected, and ends with the network
+        self._handlers.waiting.add(coming)  # keeps it referenced, and lets `close` cancel it
         coming.add_done_callback(partial(self._answered, call_id, method))
 
     def _answered(self, call_id: int, method: bytes, answer: asyncio.Future[bytes]) -> None:
         self._waiting -= 1
         self._handlers.waiting.discard(answer)
         if answer.cancelled():
-            self._refuse(call_id, method, NetworkError("the call was given up there", "08006"))
+            self._refuse(call_id, method, NetworkError("the call was cancelled on the other node", "08006"))
         elif (error := answer.exception()) is not None:
             self._refuse(call_id, method, error)
         else:
@@ -224,7 +224,7 @@ class Incoming(asyncio.Protocol):
     def _refuse(self, call_id: int, method: bytes, error: BaseException) -> None:
         if not isinstance(error, DatabaseError):
             name = method.decode(errors="replace")
-            log.error('answering "%s" of node %d ended on an internal error', name, self.node, exc_info=error)
+            log.error('the call "%s" from node %d failed with an internal error', name, self.node, exc_info=error)
             error = DatabaseError(f'"{name}" failed: internal error; see error.log of that node', "XX000")
         self._send(frames.ERROR, call_id, encode_error(error))
 

@@ -1,4 +1,4 @@
-"""Frames of many megabytes on their way in: a thread checks and joins them, and nothing is read meanwhile."""
+"""Verifies and assembles incoming multi-megabyte frames on a thread, while reading is paused."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from shardforge.server.peer import frames
 from shardforge.server.peer.frames import Frame, FrameReader
 
 Frames = Callable[[], list[Frame]]
-"""The next frames. Raises NetworkError 08P01."""
+"""Returns the next frames. Raises NetworkError 08P01."""
 Large = tuple[int, bytes, bytes]
-"""A frame's kind, and its payload in two parts: what stands before the body, and the body."""
+"""A frame's kind, and its payload in two parts: the bytes before the body, and the body."""
 
 
 def join_large(
@@ -22,7 +22,7 @@ def join_large(
     take_large: Callable[[int, bytes, bytes], None],
     receive: Callable[[Frames], None],
 ) -> None:
-    """Hand the large frame that a reader has to `take_large`, and those behind it to `receive`."""
+    """Pass the reader's large frame to `take_large`, and the frames after it to `receive`."""
 
     def behind(made: asyncio.Future[Large]) -> list[Frame]:
         take_large(*made.result())
@@ -30,7 +30,7 @@ def join_large(
 
     def go_on(made: asyncio.Future[Large]) -> None:
         if transport.is_closing():
-            made.exception()  # nobody is left to hear of damage
+            made.exception()  # ignore corruption, since the connection is closing
             return
         transport.resume_reading()
         receive(partial(behind, made))
@@ -40,8 +40,8 @@ def join_large(
 
 
 def joined(header: bytes, payload: list[bytes]) -> Large:
-    """A frame of these pieces. Its body is copied once. Raises NetworkError when it was damaged on its way."""
-    kind = frames.checked_kind(header, (piece for piece in payload))  # compiled code alone keeps the interpreter
+    """Assemble a frame from pieces, copying its body once. Raises NetworkError if it was corrupted in transit."""
+    kind = frames.checked_kind(header, (piece for piece in payload))  # compiled code alone would hold the GIL
     first = b"".join(sliced.divided(payload, frames.BEFORE_BODY_BYTES_MAX)[0])
     start = frames.body_start(kind, first)
     return kind, first[:start], b"".join(sliced.divided(payload, start)[1])

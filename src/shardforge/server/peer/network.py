@@ -1,13 +1,15 @@
-"""`ports.Network` over TCP.
+"""Implements `ports.Network` over TCP.
 
-Each node dials each other it has something to say to, so between two nodes there are up to two connections, and only
-answers come on the one that we have dialled. A node says in its first frame who it is; whoever belongs to another
-cluster, or speaks no version of the protocol in common, is told so and sent away. Both sides prove that they are
-members, with their certificates or with the cluster key. Only TLS protects what they say after that.
-A member is one process: the one with the highest claim, and of two with the same claim the one that we have dialled.
+A node dials every node that it sends to, so there are up to two connections between two nodes, and only responses
+arrive on the one that we dialled. A node identifies itself in its first frame. A node of another cluster, or without a
+common protocol version, gets a refusal and is disconnected. Both sides prove that they are members, with certificates
+or with the cluster key. Only TLS protects the traffic after that.
 
-Calls are asked and answered as `ports.Network` shows. A call that its handler answers at once costs some 6 to 15 µs of
-processor time on both sides together, as long as several are under way: no task, no timer, a share of one write.
+A node id belongs to one process: the one with the highest claim or, if two have the same claim, the one that we
+dialled.
+
+Calls follow the contract of `ports.Network`. A call whose handler responds synchronously costs about 6 to 15 µs of CPU
+time on both sides together, as long as several are in flight. It needs no task and no timer, and shares a write.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ __all__ = ["KEY_HINT", "PeerNetwork", "authenticated", "tune"]
 
 
 class PeerNetwork(Endpoint):
-    """This node's connections to all others."""
+    """This node's connections to all other nodes."""
 
     def __init__(
         self,
@@ -72,12 +74,12 @@ class PeerNetwork(Endpoint):
         self._mixed_tls = False
         self._dialled_in_clear: set[NodeId] = set()
         self._refusals: deque[tuple[str, str]] = deque(maxlen=CALLERS_MAX)
-        """The last ones that were logged: a node that is refused dials twice a second."""
+        """The most recently logged refusals. They are not logged again, because a refused node dials twice a second."""
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
         self._runs: dict[NodeId, str] = {}
-        """The process that has answered when each node was last dialled."""
+        """The process that responded when each node was last dialled."""
         self._unknown_dropped = 0
         self._other_sent = 0
         self._gone_reconnects = 0
@@ -86,7 +88,7 @@ class PeerNetwork(Endpoint):
         self._tasks = Tasks()
 
     def use_key(self, key: ClusterKey) -> None:
-        """Prove this key from now on. If it is required, end the connections that rest on another or on none."""
+        """Use this key from now on. If it is required, close the connections that proved another key or none."""
         super().use_key(key)
         if key.required:
             for link in [link for link in self._incoming.values() if link.standing < Standing.PROVEN]:
@@ -96,7 +98,7 @@ class PeerNetwork(Endpoint):
                     self._send_away(link)
 
     def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
-        """Use these certificates from now on. Unless TLS is `mixed`, end the connections that lack it."""
+        """Use these certificates from now on. Unless `mixed` is set, close the connections without TLS."""
         self._tls, self._mixed_tls = tls, mixed
         if not self._demands_tls:
             return
@@ -113,11 +115,11 @@ class PeerNetwork(Endpoint):
 
     def _send_away(self, link: Incoming) -> None:
         if self._incoming.get(link.node) is link:
-            del self._incoming[link.node]  # a member dials again at once, so it does not count as lost
+            del self._incoming[link.node]  # a member redials immediately, so it is not reported as lost
         link.transport.abort()
 
     def _disconnect(self, node: NodeId) -> None:
-        """End both connections with a node, because another process has taken over."""
+        """Close both connections with a node, because another process has taken over its id."""
         if node in self._peers:
             self._peers[node].drop_link()
         if node in self._incoming:
@@ -126,7 +128,7 @@ class PeerNetwork(Endpoint):
     # ---- ports.Network ---------------------------------------------------------------------------
 
     def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
-        """Where `node` is reached from now on, as "host:port"."""
+        """Set the address, as "host:port", at which `node` is reached."""
         peer = self._peers.get(node)
         if peer is not None:
             if not (unless_connected and peer.connected):
@@ -137,7 +139,7 @@ class PeerNetwork(Endpoint):
             self._peers[node].on_frame = self._take_returned
 
     def forget(self, node: NodeId) -> None:
-        """Close what is open to a node that left."""
+        """Close the connections with a node that has left."""
         peer = self._peers.pop(node, None)
         if peer is not None:
             self._unknown_dropped += peer.frames_dropped
@@ -157,7 +159,7 @@ class PeerNetwork(Endpoint):
             self._unknown_dropped += 1
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame on the node's own connection, so that TCP's acknowledgements need no packets of their own."""
+        """Send a frame on the connection that the node dialled, so that TCP acknowledgements can piggyback on it."""
         link = self._incoming.get(node)
         if link is not None and link.try_send(frame):
             self._other_sent += 1
@@ -165,14 +167,14 @@ class PeerNetwork(Endpoint):
             self.send(node, frame)
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
-        """Call a node, and return its handler's answer or a DatabaseError."""
+        """Call a node. The future yields the handler's response or a DatabaseError."""
         peer = self._peers.get(node)
         if peer is not None:
             return peer.call(method, body, seconds)
         return refused(_unknown(node))
 
     def progress(self, node: NodeId) -> int:
-        """A number that grows while the connection to a node works."""
+        """Return a counter that increases while the connection to a node works."""
         peer = self._peers.get(node)
         return 0 if peer is None else peer.progress()
 
@@ -182,15 +184,15 @@ class PeerNetwork(Endpoint):
         return list(self._peers)
 
     def is_clear(self, node: NodeId) -> bool:
-        """Whether both connections with a node are there, and ours takes more bytes."""
+        """Whether both connections with a node are open, and ours is writable."""
         return node in self._incoming and node in self._peers and self._peers[node].writable
 
     # ---- by address ------------------------------------------------------------------------------
 
     async def ask(self, address: str, method: str, body: bytes, timeout: float, *, proves: bool = True) -> bytes:
-        """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError.
+        """Call a method that is open to non-members, on whichever node is at `address`. Raises DatabaseError.
 
-        Where this node has a key and `proves` it, that node has to prove the same: 28000.
+        If this node has a key and `proves` is set, the other node must prove the same key, or 28000 is raised.
         """
         secret = self._key.secret if proves else ""
 
@@ -212,7 +214,7 @@ class PeerNetwork(Endpoint):
             peer.close()
 
     async def hello_of(self, address: str) -> Hello:
-        """How the node at an address introduces itself, whichever release it runs. Raises DatabaseError."""
+        """Return the HELLO of the node at an address, whichever release it runs. Raises DatabaseError."""
         dialled = await self._dialled(address, NodeId(0), Hello("", self.node, lowest=1), "")
         dialled.handshake.transport.abort()
         return dialled.hello
@@ -220,7 +222,7 @@ class PeerNetwork(Endpoint):
     # ---- metrics ---------------------------------------------------------------------------------
 
     def traffic(self) -> Traffic:
-        """The counts of all connections, also of those to nodes that have left."""
+        """Return the counts of all connections, including those to nodes that have left."""
         peers = self._peers.values()
         return Traffic(
             self._other_sent + sum(peer.frames_sent for peer in peers),
@@ -229,15 +231,15 @@ class PeerNetwork(Endpoint):
         )
 
     def connected(self, node: NodeId) -> bool:
-        """Whether there is a connection for what we say to `node`."""
+        """Whether the outgoing connection to `node` is open."""
         return node in self._peers and self._peers[node].connected
 
     def failure(self, node: NodeId) -> DatabaseError | None:
-        """Why `node` was not reached the last time; None when it was, or was not tried."""
+        """Return why the last attempt to reach `node` failed, or None if it succeeded or there was none."""
         return self._peers[node].failure if node in self._peers else None
 
     async def close(self) -> None:
-        """Close every connection, and end the calls being answered."""
+        """Close every connection, and cancel the calls being handled."""
         self._closed = True
         for node in list(self._peers):
             self.forget(node)
@@ -292,7 +294,7 @@ class PeerNetwork(Endpoint):
             if self._tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
                 raise NetworkError(f"{address} cannot accept this node: {problem}", "28000") from error
             raise
-        if self._demands_tls and not authenticated(dialled.handshake.transport):  # a reload has come in between
+        if self._demands_tls and not authenticated(dialled.handshake.transport):  # a reload happened meanwhile
             dialled.handshake.transport.abort()
             raise tls_mismatch(here=True)
         return dialled
@@ -300,7 +302,7 @@ class PeerNetwork(Endpoint):
     # ---- accepting -------------------------------------------------------------------------------
 
     def accept(self, ticket: Ticket = NO_TICKET) -> asyncio.Protocol:
-        """The protocol for a connection that another node opens; its first byte is the magic's."""
+        """Return the protocol for a connection from another node, which starts with the magic."""
         return Handshake(lambda handshake: self._tasks.spawn(self._greet(handshake)), ticket)
 
     async def _greet(self, handshake: Handshake) -> None:
@@ -336,14 +338,14 @@ class PeerNetwork(Endpoint):
             self._peers[NodeId(theirs.node)].hurry()
 
     def _judge(self, hello: Hello, standing: Standing) -> None:
-        lowest = self.cluster_version() if hello.cluster_id else OLDEST  # commands of the release before still work
+        lowest = self.cluster_version() if hello.cluster_id else OLDEST  # commands of the previous release still work
         codec.check_versions(Hello(self.cluster_id, self.node, lowest), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
         if self.is_private and standing < Standing.PROVEN:
             hint = "Commands need the password of its connection string in PGPASSWORD."
             raise NetworkError("this node admits only the program that runs it", "42501", hint=hint)
-        if self._demands_tls and standing is not Standing.CERTIFIED:  # a reload has come in between
+        if self._demands_tls and standing is not Standing.CERTIFIED:  # a reload happened meanwhile
             raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
@@ -385,18 +387,18 @@ class PeerNetwork(Endpoint):
             return link
         earlier = self._incoming.get(node)
         if earlier is not None:
-            earlier.transport.abort()  # so that nothing older arrives behind what is newer
+            earlier.transport.abort()  # so that older data cannot arrive after newer data
         self._incoming[node] = link
         return link
 
-    # ---- what connections report -----------------------------------------------------------------
+    # ---- callbacks from connections --------------------------------------------------------------
 
     def _take_returned(self, node: NodeId, frame: bytes) -> None:
-        if node in self._incoming:  # else it may lack the key, and the calls that it answers are repeated anyway
+        if node in self._incoming:  # else it may lack the key; the requests that it answers are resent anyway
             self.take_frame(node, frame)
 
     def _link_lost(self, link: Incoming) -> None:
-        """A connection has ended."""
+        """Handle the end of an incoming connection."""
         if link not in self._strangers:
             self._break(link.node)
         self._strangers.discard(link)

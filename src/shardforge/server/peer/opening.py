@@ -1,7 +1,7 @@
-"""The beginning of a connection between nodes, from both sides: magic, TLS, and who is there.
+"""Performs both sides of the handshake between nodes: the magic, TLS, and the exchange of identities.
 
-Until it is over, little is read and nothing is believed. Then `Handshake.hand_over` puts the connection's real
-protocol in its place, with whatever has arrived behind the opening.
+Until the handshake is complete, little data is read and none is trusted. `Handshake.hand_over` then installs the
+connection's real protocol, and passes on any data that arrived after the handshake.
 """
 
 from __future__ import annotations
@@ -28,42 +28,45 @@ from shardforge.server.peer.frames import Frame
 from shardforge.server.tls import tls_failure
 
 DIAL_SECONDS = 2.0
-"""How long a dialled node may take until it has said who it is."""
+"""The timeout for a dialled node to identify itself."""
 ACCEPT_SECONDS = 5.0
 USER_TIMEOUT_MS = 5000
-"""A connection whose bytes nobody confirms for so long is lost: a cut wire must not stall a node for minutes."""
+"""A connection is considered lost if sent bytes stay unacknowledged for this time.
+
+A cut link must not stall a node for minutes.
+"""
 UNREAD_BYTES_MAX = 256 * 1024
 NONCE_BYTES = 16
 
 
 class Standing(IntEnum):
-    """How far the other side of a connection is believed."""
+    """The trust level of the other side of a connection."""
 
     UNKNOWN = 0
     TRUSTED = 1
-    """The caller's address is one from which the superuser needs no password."""
+    """The caller connects from an address from which the superuser needs no password."""
     PROVEN = 2
     """The caller has the cluster key. The connection is not encrypted."""
     CERTIFIED = 3
-    """The caller has a certificate of the cluster, which proves as much."""
+    """The caller has a certificate of the cluster, which proves as much as the key."""
 
 
 class TlsMismatchError(NetworkError):
-    """The node that was dialled has refused to speak with TLS, or without it."""
+    """The dialled node refused the connection because only one side uses TLS."""
 
 
 class Dialled(NamedTuple):
-    """The node that has answered."""
+    """The result of dialling a node."""
 
     handshake: Handshake
     hello: Hello
     proven: bool
     challenged: bool
-    """Whether both sides hold a cluster key. If it is not `proven` all the same, their keys differ."""
+    """Whether both sides have a cluster key. If so, and `proven` is false, their keys differ."""
 
 
 class Handshake(asyncio.Protocol):
-    """Reads a connection's opening piece by piece."""
+    """Reads a connection's handshake piece by piece."""
 
     def __init__(self, opened: Callable[[Handshake], object] | None = None, ticket: Ticket = NO_TICKET) -> None:
         self.transport: asyncio.Transport
@@ -76,14 +79,14 @@ class Handshake(asyncio.Protocol):
         self._reason = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """There is a connection, or its TLS is up."""
+        """Store the transport of the new connection, or of its TLS layer."""
         self.transport = cast("asyncio.Transport", transport)
         opened, self._opened = self._opened, None
         if opened is not None:
             opened(self)
 
     def data_received(self, data: bytes) -> None:
-        """Keep what has come; not too much of it."""
+        """Buffer the data, up to a limit."""
         self._unread += data
         if not self.ticket.hold(len(self._unread)):
             self._unread.clear()
@@ -94,13 +97,13 @@ class Handshake(asyncio.Protocol):
         self._changed.send()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Nothing more will come."""
+        """Wake the reader, since no more data will arrive."""
         self._lost = True
         self._reason = f": {exc}" if exc is not None else ""
         self._changed.send()
 
     async def exactly(self, count: int) -> bytes:
-        """The next `count` bytes. Raises NetworkError 08006 when the connection ends before."""
+        """Read exactly `count` bytes. Raises NetworkError 08006 if the connection ends first."""
         while len(self._unread) < count:
             if self._lost:
                 raise self._closed()
@@ -113,13 +116,13 @@ class Handshake(asyncio.Protocol):
         return NetworkError(f"the connection was closed{self._reason}", "08006")
 
     async def frame(self) -> Frame:
-        """The next frame, a small one. Raises NetworkError."""
+        """Read the next frame, which must be small. Raises NetworkError."""
         head = await self.exactly(frames.HEADER_BYTES)
         payload = await self.exactly(frames.payload_length(head, 0, codec.HELLO_BYTES_MAX))
         return frames.read_frame(head + payload, 0, len(head) + len(payload))
 
     async def start_tls(self, context: ssl.SSLContext, server_name: str | None) -> None:
-        """Go on encrypted; `server_name` is whom we dialled."""
+        """Upgrade the connection to TLS. `server_name` is the host that we dialled, or None on the accepting side."""
         if self._unread:
             raise NetworkError("received unencrypted data after the request for TLS", "08P01")
         hostname = server_name if context.check_hostname else None
@@ -131,7 +134,7 @@ class Handshake(asyncio.Protocol):
         self.transport = transport
 
     def hand_over(self, make: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
-        """Let the protocol of `make` go on with the connection. Raises NetworkError 08006 when it is closed."""
+        """Hand the connection to the protocol that `make` creates. Raises NetworkError 08006 if it is closed."""
         if self._lost or self.transport.is_closing():
             raise self._closed()
         protocol = make()
@@ -146,7 +149,7 @@ class Handshake(asyncio.Protocol):
 
 
 def tune(transport: asyncio.BaseTransport) -> None:
-    """Small messages leave at once, and a silent loss of the other side is noticed."""
+    """Disable Nagle's algorithm, and enable keepalives to detect a silently lost peer."""
     sock = transport.get_extra_info("socket")
     with contextlib.suppress(OSError):  # it may be closed already
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -166,11 +169,11 @@ def authenticated(transport: asyncio.BaseTransport) -> bool:
     return bool(transport.get_extra_info("peercert"))
 
 
-# ---- whoever dials -----------------------------------------------------------------------------------
+# ---- the dialling side -------------------------------------------------------------------------------
 
 
 async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None, secret: str) -> Dialled:
-    """Connect to `node`, 0 for any, at `address`. Raises NetworkError, its own refusal included."""
+    """Connect to `node`, or any node for 0, at `address`. Raises NetworkError, which may be the node's refusal."""
     host, port = split_address(address)
     handshake: Handshake | None = None
     try:
@@ -186,7 +189,7 @@ async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None
             raise NetworkError(f"{address} does not answer", "08006") from error
         if isinstance(error, ssl.SSLCertVerificationError):
             raise NetworkError(f"TLS with {address} failed: {tls_failure(error)}", "28000") from error
-        if isinstance(error, OSError):  # TLS's errors among them
+        if isinstance(error, OSError):  # includes TLS errors
             reason = error.strerror or error
             raise NetworkError(f"{address} cannot be reached: {reason}", "08006") from error
         raise
@@ -223,7 +226,7 @@ async def _introduce(handshake: Handshake, node: int, hello: Hello, secret: str)
     return Dialled(handshake, theirs, proven, bool(expected))
 
 
-# ---- whoever is dialled ------------------------------------------------------------------------------
+# ---- the accepting side ------------------------------------------------------------------------------
 
 
 async def answer(
@@ -235,11 +238,12 @@ async def answer(
     *,
     mixed: bool,
 ) -> Hello:
-    """The hello of whoever dialled this `node`. `judge` says whom to answer as, or refuses with a DatabaseError.
+    """Perform the accepting side of the handshake for this `node`, and return the dialler's HELLO.
 
-    `accepted` gives the secrets that count at present, and `judge` is told the one that was proved, if any.
-    With `mixed`, the dialler may do without TLS.
-    Raises what went wrong, as DatabaseError; the dialler has been told, and the connection is closing.
+    `judge` returns the HELLO to respond with, or refuses with a DatabaseError. It receives the secret that was proved,
+    if any. `accepted` returns the currently valid secrets. With `mixed`, the dialler may omit TLS.
+
+    Raises DatabaseError on failure. By then the dialler has been notified, and the connection is closing.
     """
     try:
         async with asyncio.timeout(ACCEPT_SECONDS):
@@ -261,7 +265,7 @@ async def answer(
         handshake.transport.close()
         if isinstance(error, ssl.SSLError | ConnectionResetError) and tls is not None:
             raise NetworkError(f"TLS failed: {tls_failure(error)}", "08006") from error
-        if isinstance(error, OSError):  # a timeout among them
+        if isinstance(error, OSError):  # includes timeouts
             raise NetworkError(f"a node did not introduce itself: {error!r}", "08006") from error
         raise
     handshake.transport.write(codec.hello_frame(replace(mine, proof=proof)))
@@ -271,13 +275,13 @@ async def answer(
 async def _challenge(
     handshake: Handshake, accepted: Callable[[], Sequence[str]], hello: bytes, node: int
 ) -> tuple[str, bytes]:
-    """The secret that the dialler has proved, and our own proof of it; else nothing."""
+    """Return the secret that the dialler has proved and our own proof of it, or empty values if it proved none."""
     challenge = secrets.token_bytes(NONCE_BYTES)
     handshake.transport.write(frames.frame(frames.CHALLENGE, challenge))
     kind, given = await handshake.frame()
     if kind != frames.PROOF:
         raise frames.malformed("no proof")
-    for secret in accepted():  # only now, because a rotation may have ended while the dialler was silent
+    for secret in accepted():  # fetched only now, because a key rotation may have finished during the wait
         expected, own = codec.proofs(secret, hello, challenge, node)
         if hmac.compare_digest(given, expected):
             return secret, own
@@ -285,7 +289,7 @@ async def _challenge(
 
 
 def tls_mismatch(*, here: bool) -> NetworkError:
-    """The refusal of a connection on which only one side uses TLS: this node, or the other."""
+    """Return the error for a connection on which only one side uses TLS. `here` means that it is this node."""
     with_tls, without = ("this node", "the other") if here else ("the other", "this node")
     return NetworkError(
         f"{with_tls} demands TLS between nodes, {without} does not use it",

@@ -1,8 +1,8 @@
-"""Everything this node says to one other: one connection, dialled when there is something to say.
+"""The sending side of this node's link to one other node: a single connection, dialled on demand.
 
-A frame is written at once, or waits in a bounded queue out of which the oldest fall. The calls of one pass of the event
-loop share a write. When the other node cannot be reached, what waits is dropped: frames are lost, calls fail. Then
-it is dialled again after a pause that doubles up to half a second, and at once when the other node dials us.
+A frame is written immediately, or waits in a bounded queue that drops its oldest frames. The calls of one event loop
+iteration share a write. If the other node is unreachable, the queues are discarded: frames are lost and calls fail. It
+is then redialled with a backoff that doubles up to half a second, or immediately when it dials us.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from shardforge.server.peer.unanswered import Unanswered, UnansweredCalls
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
 BACKOFF = Backoff(0.02, 0.5)
 WRITE_BYTES_HIGH = 1024 * 1024
-"""The transport may hold so much before we keep the rest in our own queue, where it can be dropped."""
+"""The transport's buffer limit. Beyond it, data stays in our own queue, from which it can be dropped."""
 
 log = logging.getLogger("shardforge.peer")
 
 
 class _Link(asyncio.Protocol):
-    """One connection of a peer; the answers to our calls arrive on it."""
+    """One connection to a peer. The responses to our calls arrive on it."""
 
     def __init__(self, peer: Peer, calls: UnansweredCalls) -> None:
         self._peer = peer
@@ -45,7 +45,7 @@ class _Link(asyncio.Protocol):
         self.transport: asyncio.Transport
         self.writable = True
         self.unsent = 0
-        """The bytes that the transport held at the last look."""
+        """The size of the transport's write buffer at the last check."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -67,7 +67,7 @@ class _Link(asyncio.Protocol):
             self.transport.abort()
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
-        """`large_body` is not in the payload."""
+        """For a large frame, the body is in `large_body` and not in the payload."""
         if kind == frames.FRAME:
             self._peer.on_frame(self._peer.node, large_body or payload)
             return
@@ -92,7 +92,7 @@ class _Link(asyncio.Protocol):
 
 
 class Peer:
-    """Another node, as far as we speak to it."""
+    """The outgoing connection and the send queues for another node."""
 
     def __init__(
         self,
@@ -107,21 +107,21 @@ class Peer:
         self.frames_sent = 0
         self.frames_dropped = 0
         self.links = 0
-        """Connections made so far: all but the first were made again."""
+        """The number of connections made so far. All but the first are reconnects."""
         self.moves = 0
-        """How often bytes were seen to arrive, or to leave the transport."""
+        """The number of times that bytes were seen to arrive, or to leave the transport."""
         self.failure: DatabaseError | None = None
-        """Why the last attempt to reach it failed; None while it is not known to be out of reach."""
+        """The error of the last connection attempt. None unless the node is known to be unreachable."""
         self.on_broken: Callable[[], None] = lambda: None
         self.on_frame: Callable[[NodeId, bytes], None] = lambda _node, _frame: None
         self._dial = dial
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._frames: deque[tuple[bytes, bytes]] = deque()
-        """The waiting frames, each as a header and a payload."""
+        """The queued frames, each as a header and a payload."""
         self._frame_bytes = 0
         self._calls: list[tuple[Unanswered, bytes, bytes]] = []
-        """Calls that wait, each with its frame in two parts."""
+        """The queued calls, each with its frame in two parts."""
         self._call_bytes = 0
         self._unanswered = UnansweredCalls(node, self._problem)
         self._link: _Link | None = None
@@ -133,26 +133,26 @@ class Peer:
 
     @property
     def connected(self) -> bool:
-        """Whether there is a connection to it."""
+        """Whether there is a connection to the node."""
         return self._link is not None
 
     @property
     def writable(self) -> bool:
-        """Whether a frame would be written at once."""
+        """Whether a frame would be written immediately."""
         return self._link is not None and self._link.writable and not self._link.transport.is_closing()
 
     def progress(self) -> int:
-        """`moves` as of now. A call may wait for long behind a large one, though the connection works."""
+        """Update and return `moves`. A call can wait a long time behind a large one although the connection works."""
         link = self._link
         if link is not None:
             before, link.unsent = link.unsent, link.transport.get_write_buffer_size()
             self.moves += link.unsent < before
         return self.moves
 
-    # ---- what callers do -------------------------------------------------------------------------
+    # ---- interface for callers -------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
-        """Send a frame; when too much waits, the oldest is lost."""
+        """Send a frame. If the queue is full, the oldest frames are dropped."""
         self._frames.append(frames.parts(frames.FRAME, b"", frame))
         self._frame_bytes += len(frame)
         while self._frame_bytes > self._queue_bytes_max and len(self._frames) > 1:
@@ -165,11 +165,11 @@ class Peer:
             self._wake()
 
     def call(self, method: str, body: bytes, seconds: float) -> asyncio.Future[bytes]:
-        """The node's answer; a DatabaseError when it refuses, or says nothing for so long."""
+        """Make a call. The future yields the response, or a DatabaseError on a refusal or a timeout."""
         call = self._unanswered.begin(method, seconds)
         try:
             if self._call_bytes + len(body) > self._queue_bytes_max and self._calls:
-                raise NetworkError(f"too much waits to be sent to node {self.node}", "08006")
+                raise NetworkError(f"the send queue for node {self.node} is full", "08006")
             self._calls.append((call, *frames.call(call.id, method.encode(), body)))
         except NetworkError as error:
             self._unanswered.refused(call.id, error)
@@ -179,19 +179,19 @@ class Peer:
         return call.answer
 
     def set_address(self, address: str) -> None:
-        """The node has another address from now on."""
+        """Change the node's address, and reconnect if it differs."""
         if address != self.address:
             self.address = address
             self.drop_link()
             self.hurry()
 
     def hurry(self) -> None:
-        """The node has just dialled us, so it is there: dial again without a pause."""
+        """Redial without backoff, because the node has just dialled us and is therefore up."""
         self._pause = BACKOFF.first
         self._hurried.send()
 
     def close(self) -> None:
-        """End the connection, and fail what waits."""
+        """Close the connection, and fail everything that is queued."""
         self._closed = True
         if self._dialling is not None:
             self._dialling.cancel()
@@ -210,7 +210,7 @@ class Peer:
             self._dialling.add_done_callback(self._dialled)
 
     def flush(self) -> None:
-        """Write what waits, frames first: elections must not wait for somebody's long call."""
+        """Write the queued data. Frames go first, because elections must not wait behind a large call."""
         self._flush_comes = False
         link = self._link
         if link is None or not link.writable:
@@ -221,7 +221,7 @@ class Peer:
         self._frames.clear()
         self._frame_bytes = 0
         for call, head, payload in self._calls:
-            if not call.answer.done():  # else nobody waits any more
+            if not call.answer.done():  # else the caller has stopped waiting
                 pieces.append(head)
                 pieces.append(payload)
         self._calls.clear()
@@ -234,7 +234,7 @@ class Peer:
             address = self.address
             try:
                 handshake = await self._dial(self.node, address)
-                if address != self.address:  # it moved meanwhile
+                if address != self.address:  # the address changed meanwhile
                     handshake.transport.abort()
                     continue
                 link = _Link(self, self._unanswered)
@@ -243,7 +243,7 @@ class Peer:
                 self._not_reached(error)
             else:
                 if self.failure is not None:
-                    log.info("node %d is reached again at %s", self.node, address)
+                    log.info("node %d is reachable again at %s", self.node, address)
                 self.failure, self._pause, self._link = None, BACKOFF.first, link
                 self.links += 1
                 self.flush()
@@ -260,15 +260,15 @@ class Peer:
 
     def _not_reached(self, error: DatabaseError) -> None:
         if self.failure is None or self.failure.message != error.message:
-            level = logging.INFO if error.sqlstate == "57P03" else logging.WARNING  # it is only being started
-            log.log(level if self.node else logging.DEBUG, "node %d is not reached: %s", self.node, error.message)
+            level = logging.INFO if error.sqlstate == "57P03" else logging.WARNING  # the node is just starting
+            log.log(level if self.node else logging.DEBUG, "node %d is unreachable: %s", self.node, error.message)
         self.failure = error
         self._drop_waiting(
             NetworkError(f"node {self.node} cannot be reached: {error.message}", "08006", hint=error.hint)
         )
 
     def lost(self, link: _Link, exc: Exception | None) -> None:
-        """A connection has ended, from whichever side."""
+        """Handle the end of a connection, whichever side closed it."""
         if self._link is not link:
             return
         self._link = None
@@ -279,7 +279,7 @@ class Peer:
             self._wake()
 
     def drop_link(self) -> None:
-        """End the present connection. The next frame or call dials again."""
+        """Close the current connection. The next frame or call dials again."""
         link, self._link = self._link, None
         if link is not None:
             link.transport.abort()

@@ -1,4 +1,4 @@
-"""The calls to one node that have not been answered yet. One timer serves all their time limits."""
+"""Tracks the outstanding calls to one node. A single timer enforces all their timeouts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.ids import NodeId
 
 
 class Unanswered:
-    """One call. `answer` is what its caller waits for; it is done early if the caller gave up."""
+    """One outstanding call. The caller awaits `answer`, which is done early if the caller has cancelled it."""
 
     __slots__ = ("answer", "due", "id", "method", "seconds")
 
@@ -24,7 +24,7 @@ class Unanswered:
 
 
 class UnansweredCalls:
-    """All calls to `node`. `hint` is what else is known when one was not answered in time."""
+    """The outstanding calls to `node`. `hint` returns additional detail for a timeout error."""
 
     def __init__(self, node: NodeId, hint: Callable[[], str]) -> None:
         self._node = node
@@ -35,7 +35,7 @@ class UnansweredCalls:
         self._timer_due = inf
 
     def begin(self, method: str, seconds: float) -> Unanswered:
-        """A call that is about to be made, and fails after `seconds`."""
+        """Register a call that is about to be sent, and that times out after `seconds`."""
         loop = asyncio.get_running_loop()
         due = loop.time() + seconds
         self._last_id = call_id = self._last_id + 1
@@ -46,19 +46,19 @@ class UnansweredCalls:
         return call
 
     def answered(self, call_id: int, body: bytes) -> None:
-        """An answer has come, perhaps too late."""
+        """Deliver a response. It is ignored if the call has already ended."""
         call = self._calls.pop(call_id, None)
         if call is not None and not call.answer.done():
             call.answer.set_result(body)
 
     def refused(self, call_id: int, error: DatabaseError) -> None:
-        """An error has come in place of an answer."""
+        """Fail a call with an error."""
         call = self._calls.pop(call_id, None)
         if call is not None and not call.answer.done():
             call.answer.set_exception(error)
 
     def fail(self, error: DatabaseError) -> None:
-        """No answer will come to any of them."""
+        """Fail all outstanding calls."""
         for call_id in list(self._calls):
             self.refused(call_id, error)
         if self._timer is not None:
@@ -71,7 +71,7 @@ class UnansweredCalls:
         self._timer, self._timer_due = loop.call_at(due, self._end_late), due
 
     def _end_late(self) -> None:
-        """Fail the calls whose time is over, and wait for the next one's."""
+        """Fail the calls that have timed out, and set the timer for the next deadline."""
         loop = asyncio.get_running_loop()
         now, due = loop.time(), inf
         self._timer, self._timer_due = None, inf

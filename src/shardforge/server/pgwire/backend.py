@@ -1,4 +1,4 @@
-"""The messages that the server sends: each function returns the bytes of one message. PURE.
+"""Encodes the messages that the server sends. Each function returns the bytes of one message. PURE.
 
 Source: PostgreSQL 15, chapter 55.7 (formats) and 55.8 (error fields).
 """
@@ -32,17 +32,17 @@ COPY_DONE = b"c\0\0\0\x04"
 READY: Final = {status: b"Z\0\0\0\x05" + status.encode() for status in "ITE"}
 """ReadyForQuery by transaction status: idle, in a transaction, in a failed one."""
 _COMPLETE: Final[dict[str, bytes]] = {}
-"""CommandComplete by its tag. Compiled code reaches an `lru_cache` only by a slow call."""
+"""A cache of CommandComplete messages by tag. An `lru_cache` would need a slow call from compiled code."""
 _TAGS_KEPT: Final = 256
 
 
 def message(kind: bytes, body: bytes) -> bytes:
-    """A message of `kind` with its length."""
+    """Encode a message of type `kind`, with its length."""
     return _HEADER(kind, len(body) + 4) + body
 
 
 def header(kind: bytes, size: int) -> bytes:
-    """The header of a message whose body has `size` bytes."""
+    """Encode the header of a message whose body has `size` bytes."""
     return _HEADER(kind, size + 4)
 
 
@@ -52,17 +52,17 @@ def authentication(code: int, data: bytes = b"") -> bytes:
 
 
 def parameter_status(name: str, value: str) -> bytes:
-    """The value of a reported parameter."""
+    """ParameterStatus: the value of a reported parameter."""
     return message(b"S", name.encode() + b"\0" + value.encode() + b"\0")
 
 
 def backend_key_data(process_id: int, secret: bytes) -> bytes:
-    """The key that a client must present to cancel this session's statement."""
+    """BackendKeyData: the key that a client must present to cancel this session's statement."""
     return message(b"K", struct.pack("!I", process_id) + secret)
 
 
 def command_complete(tag: str) -> bytes:
-    """A statement is done; the transaction may not be."""
+    """CommandComplete: a statement has finished, although its transaction may still be open."""
     found = _COMPLETE.get(tag)
     if found is None:
         if len(_COMPLETE) >= _TAGS_KEPT:
@@ -72,12 +72,12 @@ def command_complete(tag: str) -> bytes:
 
 
 def parameter_description(types: Sequence[int]) -> bytes:
-    """The parameter types of a prepared statement."""
+    """ParameterDescription: the parameter types of a prepared statement."""
     return message(b"t", struct.pack(f"!H{len(types)}I", len(types), *types))
 
 
 def row_description(columns: Iterable[tuple[bytes, int, int, int, int, int, int]]) -> bytes:
-    """Columns as (name as the client reads it, table oid, attnum, type oid, type length, typmod, format)."""
+    """RowDescription. Each column is (encoded name, table oid, attnum, type oid, type length, typmod, format)."""
     fields = [
         name + b"\0" + _FIELD(table, attnum, type_oid, length, typmod, form)
         for name, table, attnum, type_oid, length, typmod, form in columns
@@ -91,9 +91,9 @@ CELLS_AT_ONCE: Final = 4096
 def data_rows(
     rows: Sequence[Sequence[Any]], encoders: Sequence[Callable[[Any], bytes]], pieces: list[bytes], kind: bytes = b"D"
 ) -> int:
-    """Add DataRow messages to `pieces`, to be joined; returns their size. `encoders` make a column's values bytes.
+    """Append DataRow messages to `pieces`, for the caller to join, and return their total size.
 
-    A tuple of a binary COPY is the same message, of the `kind` CopyData.
+    `encoders` has one encoder per column. A tuple of a binary COPY has the same format, with CopyData as its `kind`.
     """
     columns = len(encoders)
     count = columns.to_bytes(2, "big")
@@ -134,14 +134,14 @@ def data_rows(
                 size += length
                 pieces.append(length.to_bytes(4, "big"))
                 pieces.append(data)
-        pieces[place] = size.to_bytes(4, "big")  # known only now
+        pieces[place] = size.to_bytes(4, "big")  # the length is known only now
         total += size + 1
-        cells += size >> 10  # a kilobyte takes as long as a cell
+        cells += size >> 10  # a kilobyte costs about as much as a cell
     return total
 
 
 def function_call_response(value: bytes | None) -> list[bytes]:
-    """The result of a function call, in pieces: it may be large."""
+    """FunctionCallResponse, in pieces because it may be large."""
     if value is None:
         return [_HEADER(b"V", 8) + _NULL]
     return [_HEADER(b"V", len(value) + 8) + len(value).to_bytes(4, "big"), value]
@@ -154,12 +154,12 @@ def copy_response(kind: bytes, columns: int, *, binary: bool) -> bytes:
 
 
 def copy_data(data: bytes) -> bytes:
-    """A piece of a COPY stream."""
+    """CopyData: a piece of a COPY stream."""
     return message(b"d", data)
 
 
 def error_response(error: DatabaseError, *, severity: str = "ERROR", more: Sequence[tuple[str, str]] = ()) -> bytes:
-    """ErrorResponse with all the fields that the error has, and `more` by their letters."""
+    """ErrorResponse with all fields of the error, plus the (code letter, value) pairs in `more`."""
     return message(b"E", _fields(error, severity, more))
 
 
@@ -169,7 +169,7 @@ def notice_response(notice: DatabaseError, *, severity: str) -> bytes:
 
 
 def notification_response(process_id: int, channel: str, payload: str) -> bytes:
-    """NotificationResponse: what another session, or this one, has sent."""
+    """NotificationResponse: a notification from another session or from this one."""
     return message(b"A", _UINT32(process_id) + channel.encode() + b"\0" + payload.encode() + b"\0")
 
 

@@ -1,14 +1,14 @@
-"""One client's connection: bytes in, statements run in order, bytes out.
+"""Handles one PostgreSQL client connection: it parses the input, runs statements in order, and writes the output.
 
-Everything that one wake-up brings is parsed, run and answered together: the connection's flow runs in place until it
-has to wait (for a lock, a disk, a slow reader) or has no message left, and only then writes. Messages that arrive
-meanwhile queue up. Reading pauses past `QUEUE_BYTES_MAX`, or sooner if the node's budget is short.
+All messages of one read are parsed, run and answered together. The connection's *flow* (a coroutine, see `flow.py`)
+runs inline until it must wait for a lock, a disk or a slow reader, or has no message left, and only then writes.
+Messages that arrive meanwhile are queued. Reading pauses beyond `QUEUE_BYTES_MAX`, or sooner if memory is short.
 
-A long message is read only once its memory is reserved. If there is none, its bytes are discarded, and a `REFUSED`
-message with the error takes its place in the queue. Before the login, the connection's ticket pays for all of this.
+A long message is read only once its memory is reserved. If that fails, its bytes are discarded, and a `REFUSED` message
+with the error is queued instead. Before the login, all memory is charged to the connection's lobby ticket.
 
-A statement that waits for one call is parked (`Parked`), and the flow does not run for it. Its message
-stays first in the queue. The flow takes it over if it fails or is cancelled.
+A statement that waits for a single call is *parked* (`Parked`): it continues from a callback, without running the flow.
+Its message stays at the head of the queue. The flow takes over if the statement fails or is cancelled.
 """
 
 from __future__ import annotations
@@ -43,16 +43,16 @@ from shardforge.sql.session.process import Origin
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
 STARTUP_SECONDS_MAX = 60
 LAST_WORD_SECONDS = 10.0
-"""How long a client has to read why its connection ends, when it has not read what came before."""
+"""The time that a client with unread output gets to read the error that ends its connection."""
 
 log = logging.getLogger("shardforge.pgwire")
 
 LARGE_READ: Final = 32 * 1024
-"""After a read of this many bytes, the event loop serves others before it reads this client again."""
+"""After a read larger than this, the event loop serves other work before it reads this client again."""
 OBJECT_BYTES: Final = 96
-"""A queued message takes this much more than its body."""
+"""The memory overhead of a queued message, in addition to its body."""
 PAUSED_BYTES: Final = 512 * 1024
-"""TLS may read this much more after a pause."""
+"""The number of bytes that TLS may still read after reading is paused."""
 
 
 def _copies(kind: int) -> int:
@@ -60,7 +60,7 @@ def _copies(kind: int) -> int:
 
 
 class Connection(asyncio.Protocol):
-    """The protocol object of one client. It ends when either side closes."""
+    """The asyncio protocol of one client. It lives until either side closes the connection."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Connection(asyncio.Protocol):
         offered_tls: ServerTls | None = None,
         tls: bool = False,
     ) -> None:
-        """`registry` has the connection while it lasts. `tls`: the client's is up already."""
+        """The connection stays in `registry` while it is open. `tls` is whether TLS is already established."""
         self.sessions = sessions
         self.offered_tls = offered_tls
         self._registry = registry
@@ -82,42 +82,42 @@ class Connection(asyncio.Protocol):
         self.conversation: Conversation | None = None
         self.tls = tls
         self.attempt: Attempt | None = None
-        """Who the client says that it is."""
+        """The identity that the client claims."""
         self.is_kept = False
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
         self._reservation = Reservation(sessions.budget)
         self._is_charged = True
-        """Whether its messages count in a budget now. Short ones of a logged-in client do not."""
+        """Whether its messages are currently charged to a budget. Short messages of a logged-in client are not."""
         self._is_expected = False
         """Whether memory is reserved for the long message that is arriving."""
         self._longest = 0
-        """The memory of the longest message since all were answered, with its copies."""
+        """The memory of the longest message, with its copies, since the last time that all messages were answered."""
         self._stall: asyncio.Task[None] | None = None
-        """Waits for a long message's memory, or for the thread that joins it. Nothing is read meanwhile."""
+        """The task that waits for a long message's memory, or for the thread that joins it. It pauses reading."""
         self._answering = False
-        """Whether it answers messages at once, outside its flow."""
+        """Whether it is currently answering messages on the fast path, outside its flow."""
         self._reading = True
         self.lost = False
-        """Whether the client has gone."""
+        """Whether the client has disconnected."""
         self._malformed: NetworkError | None = None
         self._flow = Flow(self._serve(), self.loop, self._flow_ended, self._flow_waits)
         self._waiter = self._woken
         self._due: asyncio.Handle | None = None
-        """The step that goes on with the queue, behind a parked statement or with it."""
+        """The scheduled callback that continues with a parked statement, or with the queue behind it."""
         self._deadline: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[None] = self.loop.create_future()
-        """Done when nothing of the client's session is left."""
+        """Resolved when the client's session has been fully cleaned up."""
         self.cancel_reason: QueryError | TransactionError | None = None
         self.terminated: QueryError | TransactionError | None = None
-        """Why the session is to end, whatever becomes of its statement."""
+        """The reason to terminate the session, regardless of the outcome of its statement."""
 
-    # ------------------------------------------------------------ transport's side
+    # ------------------------------------------------------------ called by the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A client has connected, or its TLS is up."""
+        """Attach the transport of a new connection, or of its TLS layer."""
         first = self.transport is None
-        self.transport = cast("asyncio.Transport", transport)  # uvloop's are, without saying so
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's transports only duck-type it
         if self.conversation is not None:
             self.conversation.output.attach(self.transport)
         if first:
@@ -126,10 +126,10 @@ class Connection(asyncio.Protocol):
             self._flow.start()
 
     def data_received(self, data: bytes) -> None:
-        """Cut into messages; run what can be run."""
+        """Split the data into messages, and run those that can run now."""
         self.sessions.telemetry.bytes_received_total += len(data)
         if len(data) > LARGE_READ and not self.reader.is_discarding:
-            self._read_later()  # the loop would read this client on and on: others are served too
+            self._read_later()  # else the loop would keep reading this client and starve the others
         self._receive(data)
 
     def _receive(self, data: bytes) -> None:
@@ -146,7 +146,7 @@ class Connection(asyncio.Protocol):
             self._read_later()
 
     def _receive_long(self) -> None:
-        """Reserve memory for a long message when its length is known, and join it when all of it is here."""
+        """Reserve memory for a long message once its length is known, and assemble it once it has fully arrived."""
         reader = self.reader
         try:
             if reader.long_bytes + 4 > frontend.MESSAGE_BYTES_MAX:
@@ -178,7 +178,7 @@ class Connection(asyncio.Protocol):
         reader, reservation, copies = self.reader, self._reservation, _copies(self.reader.long_kind)
         try:
             with self.sessions.budget.awaited():
-                while self._longest and not self._is_expected:  # its own statements may take as long as they like
+                while self._longest and not self._is_expected:  # no timeout while its own statements are running
                     await unpatched.sleep(POLL_SECONDS)
                     self._is_expected = reservation.try_expect(reader.long_bytes, copies)
             if not self._is_expected:
@@ -204,7 +204,7 @@ class Connection(asyncio.Protocol):
         self._take([(kind, body)])
 
     def _take(self, messages: list[frontend.Message]) -> None:
-        """Answer messages, or keep them for the flow."""
+        """Answer messages immediately, or queue them for the flow."""
         if self._flow.parked and not self._messages and self._due is None:
             self._answer(messages)
         else:
@@ -213,7 +213,7 @@ class Connection(asyncio.Protocol):
             self._charge()
 
     def _answer(self, messages: list[frontend.Message]) -> None:
-        """Answer what can be answered at once, and let the flow go on with the rest."""
+        """Answer messages on the fast path as far as possible, and leave the rest to the flow."""
         conversation = self.conversation
         if conversation is not None and self._malformed is None:
             self._answering = True
@@ -232,9 +232,10 @@ class Connection(asyncio.Protocol):
             self._flow.resume()
 
     def _woken(self) -> None:
-        """The call of the parked statement has ended.
+        """Continue the parked statement, whose call has completed.
 
-        This runs amid a frame or a log entry. So it only ends that statement, and the client's next one has to wait.
+        This runs while a frame or a log entry is being processed. So it finishes only that statement, and defers the
+        next.
         """
         conversation = self.conversation
         assert conversation is not None, "it has parked the statement"
@@ -259,7 +260,7 @@ class Connection(asyncio.Protocol):
         if self.cancelled:
             self._flow.cancel()
             return
-        # A long queue would be copied for each of its statements.
+        # A long queue goes to the flow, because the fast path would copy it for each statement.
         if self._malformed is not None or len(self._messages) > SLICE_MESSAGES:
             self._flow.resume()
             return
@@ -269,7 +270,7 @@ class Connection(asyncio.Protocol):
         self._answer(messages)
 
     def _idle(self, conversation: Conversation) -> None:
-        """All messages are answered."""
+        """Enter the idle state after all messages have been answered."""
         if self._is_charged:
             self._longest = 0
             self._charge()
@@ -297,7 +298,7 @@ class Connection(asyncio.Protocol):
             self._charge()
 
     def _charge(self) -> None:
-        """Count the messages in their budget, and pause or resume reading."""
+        """Charge the queued messages to their budget, and pause or resume reading."""
         queued = self._queued_bytes
         if self.conversation is None:
             queued += self.reader.pending_bytes
@@ -322,25 +323,25 @@ class Connection(asyncio.Protocol):
                 self._queued_bytes += len(message[1]) + OBJECT_BYTES
 
     def pause_writing(self) -> None:
-        """The client is slow to read."""
+        """Apply backpressure, because the client is reading slowly."""
         if self.conversation is not None:
             self.conversation.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client has read."""
+        """Resume writing, because the client has caught up."""
         if self.conversation is not None:
             self.conversation.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The client is gone: end what runs for it."""
+        """Cancel the work of a client that has disconnected."""
         self.lost = True
         self.resume_writing()
         self._cancel()
 
-    # ------------------------------------------------------------ flow's side
+    # ------------------------------------------------------------ called by the flow
 
     async def next_message(self) -> frontend.Message:
-        """The next message; writes what is queued before it waits. Raises Closed."""
+        """Return the next message, flushing the output before any wait. Raises Closed."""
         while not self._messages:
             if self.reader.starting and self.reader.pending_bytes:
                 self._queue(self.reader.feed(b""))
@@ -360,11 +361,11 @@ class Connection(asyncio.Protocol):
 
     @property
     def coming(self) -> Sequence[frontend.Message]:
-        """The messages that the client has sent behind the one that is being answered."""
+        """The queued messages after the one that is being answered."""
         return self._messages
 
     def bodies_here(self, kind: int) -> list[bytes]:
-        """The bodies of the next messages, as far as these are here already and of one kind."""
+        """Dequeue the consecutive messages of one kind that have already arrived, and return their bodies."""
         messages, found = self._messages, []
         while messages and messages[0][0] == kind:
             body = messages.popleft()[1]
@@ -374,7 +375,7 @@ class Connection(asyncio.Protocol):
         return found
 
     def start_messages(self) -> None:
-        """The start-up packet has been read: typed messages follow."""
+        """Switch to typed messages after the start-up packet."""
         try:
             self._queue(self.reader.resume())
         except NetworkError as error:
@@ -383,19 +384,19 @@ class Connection(asyncio.Protocol):
             self._read_later()
 
     def start_queries(self) -> None:
-        """Authentication is done: messages may be as large as the protocol allows."""
+        """Raise the message size limit to the protocol's maximum, now that the client is authenticated."""
         self.reader.body_bytes_max = frontend.MESSAGE_BYTES_MAX
         self.ticket.release()
         if self._deadline is not None:
             self._deadline.cancel()
 
     def write(self, data: bytes) -> None:
-        """Write at once; during start-up, before there is a conversation."""
+        """Write directly to the transport. Used during start-up, before there is a conversation."""
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(data)
 
     async def start_tls(self) -> None:
-        """Go on encrypted. Bytes sent in the clear after the request are refused (CVE-2021-23214)."""
+        """Upgrade to TLS. Unencrypted bytes sent after the request are refused (CVE-2021-23214)."""
         assert self.transport is not None, "asked for by a connected client"
         assert self.offered_tls is not None, "offered only when configured"
         if self.reader.pending_bytes or self._messages:
@@ -436,16 +437,16 @@ class Connection(asyncio.Protocol):
                 return
             self._write_last(self.terminated or self.cancel_reason or shutdown_error())
         except frontend.NotPostgresError as stranger:
-            log.info("a connection was closed at its first bytes: %s", stranger.message)
+            log.info("closed a connection that did not start with a valid packet: %s", stranger.message)
         except DatabaseError as error:
             if greeting is not None:
                 self.sessions.log.error(error, self.attempt)
-            elif not self.lost:  # as load balancers are, which only ask whether the node is there
+            elif not self.lost:  # load balancers just probe the port and disconnect
                 self.sessions.logins.refused(error, self.attempt)
             self._write_last(error)
 
     def _count_abandoned(self) -> None:
-        """The client has gone. It has abandoned its session unless a Terminate still waits in the queue."""
+        """Count a disconnected client's session as abandoned, unless a Terminate is still queued."""
         if self.conversation is not None and not any(kind == frontend.TERMINATE for kind, _ in self._messages):
             self.conversation.session.counts.sessions_abandoned += 1
 
@@ -454,7 +455,7 @@ class Connection(asyncio.Protocol):
             await self.conversation.close()
 
     def _write_last(self, error: DatabaseError) -> None:
-        """Tell why the connection ends, behind all answers."""
+        """Send the error that ends the connection, after all other output."""
         if self.conversation is not None:
             counts = self.conversation.session.counts
             if error.sqlstate == "57P01":
@@ -471,7 +472,7 @@ class Connection(asyncio.Protocol):
 
     def _flow_ended(self, error: BaseException | None) -> None:
         if error is not None and not isinstance(error, asyncio.CancelledError):
-            log.error("a connection ended on an internal error", exc_info=error)
+            log.error("a connection failed with an internal error", exc_info=error)
             self._write_last(internal_error(error))
         if self._deadline is not None:
             self._deadline.cancel()
@@ -489,7 +490,7 @@ class Connection(asyncio.Protocol):
             self.closed.set_result(None)
 
     def _free(self) -> None:
-        """Drop the buffers now. The connection is part of cycles, and the collector may come late."""
+        """Drop the buffers now. The connection is part of reference cycles, and the collector may run late."""
         if self._stall is not None:
             self._stall.cancel()
         self.reader, self.transport = frontend.MessageReader(), None
@@ -497,10 +498,10 @@ class Connection(asyncio.Protocol):
         self._queued_bytes = self._longest = 0
         self._reservation.release()
 
-    # ------------------------------------------------------------ server's side
+    # ------------------------------------------------------------ called by the server
 
     def interrupt(self, reason: QueryError) -> None:
-        """Cancel the statement that runs now, if one does."""
+        """Cancel the running statement, if there is one."""
         conversation = self.conversation
         if conversation is None:
             return
@@ -511,11 +512,11 @@ class Connection(asyncio.Protocol):
             conversation.cancelled = reason
 
     def _is_amid_statement(self) -> bool:
-        """Whether a statement is under way of which the flow knows nothing."""
+        """Whether a statement is in progress outside the flow."""
         return self._flow.parked and self.conversation is not None and self.conversation.is_half_done()
 
     def _cancel(self) -> None:
-        """Cancel the flow. It first has to take over a parked statement, which must give up its call."""
+        """Cancel the flow. It must first take over any parked statement, so that the statement abandons its call."""
         if self._due is not None:
             return
         if self._is_amid_statement():
@@ -524,24 +525,24 @@ class Connection(asyncio.Protocol):
             self._flow.cancel()
 
     def settle(self) -> None:
-        """The statement that ran has ended: what was to cancel it came too late, and must not hit the next wait."""
+        """Discard a cancellation that arrived too late for the finished statement, so it cannot hit the next wait."""
         if self.terminated is None and not self.lost:
             self.cancel_reason = None
             self._flow.forget_cancel()
 
     def terminate(self, reason: QueryError | TransactionError) -> None:
-        """End the session, telling the client why; a statement is cancelled, or told its commit's outcome before."""
+        """Terminate the session with an error. A running statement is cancelled, or first gets its commit's outcome."""
         self.cancel_reason = self.terminated = reason
         self._cancel()
 
     def drop(self, error: QueryError) -> None:
-        """End the session of a client that may not be reading, but not amid the commit that has notified it."""
+        """Terminate a client that may not be reading. This is deferred until after the commit that notified it."""
         self.loop.call_soon(self.terminate, error)
         if self.transport is not None:
             self.loop.call_later(LAST_WORD_SECONDS, self.transport.abort)
 
     def shut_down(self) -> None:
-        """End the session when the client has nothing under way; at once when that is so."""
+        """Terminate the session as soon as the client has no work in progress."""
         if self.conversation is None or (self._flow.parked and not self._messages and self.conversation.at_rest):
             self.cancel_reason = None
             self._flow.cancel()
@@ -549,7 +550,7 @@ class Connection(asyncio.Protocol):
             self.conversation.ending = True
 
     def abort(self) -> None:
-        """End the connection now."""
+        """Close the connection immediately."""
         self.lost = True
         if self.transport is not None:
             self.transport.abort()
@@ -557,21 +558,21 @@ class Connection(asyncio.Protocol):
 
     @property
     def cancelled(self) -> bool:
-        """Whether nothing more of what the client has sent is to be run, for now at least."""
+        """Whether the client's remaining messages must not be run, at least for now."""
         return self.lost or self.cancel_reason is not None
 
     @property
     def is_running(self) -> bool:
-        """Whether the event loop runs its work at this moment."""
+        """Whether the event loop is currently running this client's work."""
         return self._answering or self._flow.is_running
 
     async def wait_closed(self) -> None:
-        """Return when nothing runs for this connection any more."""
+        """Wait until all work for this connection has ended."""
         await shielded(self.closed)
 
     @property
     def origin(self) -> Origin:
-        """Where the client is. Raises Closed when it has gone."""
+        """The client's origin. Raises Closed if it has disconnected."""
         origin = None if self.transport is None else origin_of(self.transport, tls=self.tls)
         if origin is None:
             raise Closed
@@ -579,5 +580,5 @@ class Connection(asyncio.Protocol):
 
     @property
     def tls_binding(self) -> bytes:
-        """The channel binding for the client's proof of a password; empty: there is none."""
+        """The channel binding data for the client's password proof, or empty if there is none."""
         return self.offered_tls.binding if self.tls and self.offered_tls is not None else b""

@@ -1,4 +1,4 @@
-"""The talk after start-up: simple queries, the extended protocol, COPY, and what happens on an error.
+"""Handles a client's messages after start-up: simple queries, the extended protocol, COPY, and errors.
 
 Source: PostgreSQL 15, chapter 55.2. After an error in the extended protocol, messages are skipped until Sync.
 """
@@ -62,12 +62,12 @@ if TYPE_CHECKING:
 
 
 UNDER_WAY: Final = -1
-"""In place of the position in the output at which a statement's answers end."""
+"""The placeholder for the end position of a statement's output while the statement is still running."""
 
 SLICE_NS: Final = 2_000_000
 """The time slice in which one client's messages are answered before the flow yields."""
 SLICE_MESSAGES: Final = 8
-"""How often it is looked at the clock."""
+"""The number of messages between two checks of the clock."""
 
 
 def _is_sync(messages: Sequence[frontend.Message], place: int) -> bool:
@@ -75,7 +75,7 @@ def _is_sync(messages: Sequence[frontend.Message], place: int) -> bool:
 
 
 class Conversation:
-    """One session over one connection."""
+    """The protocol state of one session on one connection."""
 
     def __init__(self, connection: Connection, greeting: Greeting) -> None:
         self._connection = connection
@@ -91,46 +91,46 @@ class Conversation:
         self._skipping = False
         self.running = False
         self.pauses = False
-        """Whether the flow has yielded between two messages that the client has sent together."""
+        """Whether the flow has yielded between two messages that the client sent together."""
         self.cancelled: QueryError | None = None
-        """The error that has cancelled the session during that pause: the next statement before Sync fails with it."""
+        """A cancellation that arrived during that pause. The next statement before Sync fails with it."""
         self.ending = False
         self._timeout: asyncio.TimerHandle | None = None
         self.timer = StatementTimer(connection.loop, self._time_out)
         self.kind = "other"
         self.began = 0.0
-        """The kind of the present statement and its beginning, for the log."""
+        """The kind and the start time of the current statement, for the log."""
         self._listening = False
         self._now_ns = connection.sessions.clock.monotonic_ns
         self._slice_ends = 0
-        """When the flow's time slice ends; 0: it has just waited."""
+        """The end of the flow's time slice, or 0 if the flow has just waited."""
         self._begun: Begun | None = None
-        """The first message of those that `try_answer` has left, if it is half done."""
+        """The suspended handler of the first message that `try_answer` left unanswered, if it has started."""
         self.parked: Parked | None = None
-        """The statement of that message, if it waits for one call. The flow need not run for it."""
+        """The statement of that message, if it is waiting for a single call. It continues without the flow."""
         self.statements = 0
-        """How many have begun since ReadyForQuery, and one more if that was inside a block."""
+        """The number of statements started since ReadyForQuery, plus one if that was in a transaction block."""
         self._asked = b""
         """The body of the last Query or Execute."""
         self._answers_from = self._answers_end = 0
-        """The positions in the output between which its answers stand."""
+        """The range of output positions that holds its responses."""
         self._series: RowLocks | None = None
-        """The locks that were taken ahead for a series of executions. The flow answers all of its messages."""
+        """The locks acquired in advance for a batch of executions. The flow handles all messages of that batch."""
         self._series_messages = 0
-        """How many of them are left."""
+        """The number of those messages that remain."""
 
     # ------------------------------------------------------------ the loop
 
     async def run(self) -> None:
-        """Serve until the client says that it leaves. Raises: Closed if it goes without a word."""
+        """Serve the client until it sends Terminate. Raises Closed if it disconnects without that."""
         output = self.output
         self._greet()
         next_message = self._connection.next_message
         while True:
-            self._listening, body = True, b""  # an idle session keeps no long message
+            self._listening, body = True, b""  # an idle session must not retain a long message
             kind, body = await next_message()
             self._listening = False
-            begun = self.is_half_done()  # a cancel amid a pause would leave it so
+            begun = self.is_half_done()  # a cancel during a pause would leave it half done
             if not begun and (not output.writable or self._now_ns() > self._slice_ends):
                 await self._pause()
             if kind == SYNC:
@@ -140,7 +140,7 @@ class Conversation:
             if kind == TERMINATE:
                 output.send_due()
                 return
-            # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
+            # A Sync after a statement that waited can usually complete immediately, unless it is already half done.
             if begun or kind != SYNC or self._skipping or not self._try_ready():
                 await self._answer(kind, body)
             if self._series is not None:
@@ -151,12 +151,12 @@ class Conversation:
                 raise self._connection.terminated
             if self._connection.lost:
                 raise Closed
-            # A driver takes a COMMIT for failed unless the Sync behind it is answered too.
+            # A driver treats a COMMIT as failed unless the Sync after it is answered too.
             if self.ending and self.at_rest and not (kind == EXECUTE and self._connection.coming):
                 raise shutdown_error()
 
     async def _pause(self) -> None:
-        """Between two messages: wait for a slow client, or let the others run."""
+        """Pause between two messages, to wait for a slow client or to let other work run."""
         self.pauses = True
         if not self.output.writable:
             self._end_series()
@@ -168,11 +168,11 @@ class Conversation:
         self.pauses = False
 
     def is_half_done(self) -> bool:
-        """Whether the first message has had an effect, so that its handler must not run again."""
+        """Whether the first message has already had an effect, so that its handler must not run again."""
         return self._begun is not None or self.parked is not None or self._simple.is_begun
 
     def _greet(self) -> None:
-        """Tell the client that it is in, and what it has to know."""
+        """Send AuthenticationOk, the reported parameters, the cancel key and ReadyForQuery."""
         session, output = self.session, self.output
         output.add(backend.AUTHENTICATION_OK)
         report_all(output, session.settings, self._connection.transport)
@@ -180,9 +180,9 @@ class Conversation:
         output.ready("I")
 
     def try_answer(self, messages: list[frontend.Message]) -> int:
-        """Answer as many of the first messages as need no waiting, without a step of the flow; how many.
+        """Answer the leading messages that need no waiting, without running the flow, and return their number.
 
-        The next one may be `parked`. Else the flow goes on with it, as it has to wait, takes long, or has failed.
+        The next message may be `parked`. Otherwise the flow handles it, because it must wait, is slow, or has failed.
         """
         return yielding.run_or_decline(self._answer_first, messages)
 
@@ -199,7 +199,7 @@ class Conversation:
                 if many and count % SLICE_MESSAGES == 0 and not self._may_go_on():
                     return count
                 if len(body) > LARGE_BYTES:
-                    return count  # it takes long in any case
+                    return count  # it is slow in any case
                 if self._try_message(kind, body, kind == EXECUTE and _is_sync(messages, count + 1)):
                     continue
                 if kind == TERMINATE or self.parked is not None:
@@ -210,11 +210,11 @@ class Conversation:
                     return count
         except Exception as error:  # noqa: BLE001
             fast_paths.failures.note(error)
-            return count  # of a handler: nothing was done, and it fails again, or takes long
+            return count  # the handler had no effect; the flow reruns it, and it fails again or runs preemptibly
         return len(messages)
 
     def _try_message(self, kind: int, body: bytes, sync_follows: bool) -> bool:
-        """Answer a message at once. False: it would wait; see `is_half_done`."""
+        """Answer a message immediately. Returns False if it would have to wait. See `is_half_done`."""
         if kind == BIND:
             return self._extended.try_bind(body)
         if kind == EXECUTE:
@@ -234,22 +234,22 @@ class Conversation:
         return True
 
     def unless_parked(self, begun: Outcome | Parked | None) -> Outcome | None:
-        """The outcome of `Session.try_run`, if it has one. A statement that waits becomes `parked`."""
+        """Return the outcome of `Session.try_run`, if it has one. A statement that must wait becomes `parked`."""
         if isinstance(begun, Parked):
             self.parked = begun
             return None
         return begun
 
     def park(self, parked: Parked, waiter: Callable[[], None]) -> None:
-        """Make the call of the statement that is `parked`. `waiter` runs when that has ended, perhaps at once."""
+        """Start the call of the `parked` statement. `waiter` runs when the call completes, possibly immediately."""
         self._start_timer()
         self.waits()
         parked.begin(waiter)
 
     def resume(self, messages: deque[frontend.Message]) -> int:
-        """Go on with the first message after its call, and with a Sync behind it; how many are answered.
+        """Finish the first message after its call, and a Sync after it, and return the number of messages answered.
 
-        The next one may be `parked`, for its commit or because it has to go on in the flow.
+        The next message may be `parked`, either for its commit or because it must continue in the flow.
         """
         return 0 if self.ending else yielding.run_or_decline(self._resume, messages)
 
@@ -267,14 +267,14 @@ class Conversation:
                 if _is_sync(messages, 1) and self._try_sync(b""):
                     count = 2
         except Exception as error:  # noqa: BLE001
-            fast_paths.failures.note(error)  # it fails again in the flow, or takes long
+            fast_paths.failures.note(error)  # the flow reruns it, and it fails again or runs preemptibly
         return count
 
     def _may_go_on(self) -> bool:
         return self.output.writable and self._now_ns() <= self._slice_ends
 
     def idle(self) -> None:
-        """Nothing more to read now: write, and start the idle clocks; a COPY that waits for rows is not idle."""
+        """Flush the output and start the idle timeout when no input is left. A COPY that awaits rows is not idle."""
         self.output.send_due()
         self.cancelled = None
         if not self._listening:
@@ -288,8 +288,8 @@ class Conversation:
             self._timeout = self._connection.loop.call_later(milliseconds / 1000, self._idle_too_long)
 
     def waits(self) -> None:
-        """The running statement waits: send the client what has been answered so far, and its notices."""
-        if self.session.notices:  # before anybody can see that it waits
+        """Send the client the output so far and its notices, because the running statement has to wait."""
+        if self.session.notices:  # sent before the wait becomes observable
             self.output.speak()
         self.output.send_due()
         self._slice_ends = 0
@@ -304,7 +304,7 @@ class Conversation:
 
     @property
     def at_rest(self) -> bool:
-        """Whether nothing of the client's is lost if the session ends between two messages."""
+        """Whether the session can end between two messages without losing any of the client's work."""
         session = self.session
         return not (session.in_block or session.has_implicit_transaction or self._skipping or self._extended.portals)
 
@@ -316,7 +316,7 @@ class Conversation:
         await self._run_and_report(kind, work)
 
     async def _run_and_report(self, kind: int, work: Awaitable[None]) -> bool:
-        """Whether the work for a message succeeds. If not, the client is told why."""
+        """Run the work for a message, and return whether it succeeded. A failure is reported to the client."""
         failure: DatabaseError | None = None
         try:
             await self._guarded(kind, work)
@@ -325,10 +325,10 @@ class Conversation:
         if failure is None:
             return True
         if self._connection.lost:
-            raise Closed  # it failed because the client has gone, or there is nobody to tell
+            raise Closed  # the disconnect caused the failure, or at least there is no one to report it to
         terminated = self._connection.terminated
         if terminated is not None and terminated is self._connection.cancel_reason and failure.sqlstate == "57P01":
-            raise terminated  # the client is told once, as FATAL
+            raise terminated  # reported only once, as FATAL
         await self._failed(failure)
         if isinstance(failure, OutOfStepError):
             raise NetworkError("terminating connection because protocol synchronization was lost", "08P01") from failure
@@ -358,13 +358,13 @@ class Conversation:
             await self._carry_out(kind, body)
 
     async def _carry_out(self, kind: int, body: bytes) -> None:
-        """Answer a message that may have to wait. A statement that is `parked` goes on here, before anything else."""
+        """Answer a message that may have to wait. A `parked` statement continues here, before anything else."""
         parked, self.parked = self.parked, None
         if kind == EXECUTE:
             self.begin_answers(body, self.output.position())
             outcome = None if parked is None else await parked.wait()
             if outcome is not None and isinstance(parked, RoutedChange) and self.session.has_lasting_effects:
-                self._resume_execute(body, outcome)  # it is committed, so a cancel must find nothing that waits
+                self._resume_execute(body, outcome)  # it is committed, so it must finish without a cancellable wait
                 return
             name, rows_max = frontend.read_execute(body)
             brief = self._extended.is_brief(name)
@@ -390,11 +390,11 @@ class Conversation:
             self.ready()
         elif kind >= frontend.REFUSED:
             self._extended.refuse(kind, body)
-        elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
+        elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # those are left over from a failed COPY
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:
-        """Run with the statement timeout; a cancellation becomes the error that explains it."""
+        """Run under the statement timeout. A cancellation is converted to the error that caused it."""
         connection = self._connection
         self._start_timer()
         self.running = True
@@ -419,7 +419,7 @@ class Conversation:
             raise QueryError("stack depth limit exceeded", "54001") from None
         except MemoryError:
             raise QueryError("out of memory", "53200") from None
-        except DatabaseError, Closed:  # the last: the client has gone, amid a COPY
+        except DatabaseError, Closed:  # Closed: the client disconnected during a COPY
             raise
         except Exception as error:
             raise internal_error(error) from error
@@ -429,20 +429,20 @@ class Conversation:
             connection.settle()
 
     def begin_answers(self, body: bytes, position: int) -> None:
-        """A Query or an Execute is being answered, from a position in the output on."""
+        """Record that the responses to a Query or an Execute start at this output position."""
         self.statements += 1
         self._asked, self._answers_from, self._answers_end = body, position, UNDER_WAY
 
     def _take_back(self, kind: int) -> bool:
-        """Withdraw the answers to a statement that was alone, when it or the Sync behind it has failed."""
+        """Withdraw the responses to a transaction's only statement after it, or the Sync after it, has failed."""
         if self.statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
             return False
         if self._answers_end != UNDER_WAY and (kind != SYNC or self._answers_end != self.output.position()):
-            return False  # another message came after it
+            return False  # another message followed it
         return self.output.take_back_since(self._answers_from)
 
     def _again(self, kind: int) -> Callable[[], Awaitable[None]]:
-        """The work of answering the last statement once more, and the Sync if that has failed."""
+        """Return the work that retries the last statement, and also the Sync if that is what failed."""
         body, portals = self._asked, [] if kind == QUERY else list(self._extended.portals.items())
 
         async def again() -> None:
@@ -460,7 +460,7 @@ class Conversation:
             self._connection.interrupt(reason)
 
     def _start_timer(self) -> None:
-        """The statement's clock takes the place of the idle one."""
+        """Start the statement timeout, and cancel the idle timeout."""
         self.timer.start(self.session.settings.statement_timeout_ms)
         if self._timeout is not None:
             self._timeout.cancel()
@@ -477,7 +477,7 @@ class Conversation:
         self.output.mark_due()
 
     def ready(self) -> None:
-        """ReadyForQuery, behind all that the client has yet to hear."""
+        """Send ReadyForQuery, after all pending notices, parameter changes and notifications."""
         session, self.timer.spent, self._asked = self.session, 0.0, b""
         if session.notices:
             self.output.send_notices()
@@ -491,11 +491,11 @@ class Conversation:
         self.output.ready(session.status)
 
     def pause_writing(self) -> None:
-        """The client is slow to read."""
+        """Apply backpressure, because the client is reading slowly."""
         self.output.pause()
 
     def resume_writing(self) -> None:
-        """The client has read: go on with a result, and with notifications."""
+        """Resume sending results and notifications, because the client has caught up."""
         self.output.resume()
         self._delivery.deliver()
 
@@ -583,18 +583,18 @@ class Conversation:
     # ------------------------------------------------------------ both protocols
 
     def log_done(self, prepared: Prepared) -> None:
-        """Count the statement that has just been answered."""
+        """Record the statement that has just been answered in the metrics and the log."""
         self._log.done(self.session, prepared, perf_counter() - self.began, self.output.tag)
 
     async def copy(self, outcome: Outcome) -> None:
-        """Carry out the COPY that a statement has begun."""
+        """Run the COPY that a statement has started."""
         if outcome.copy_in is not None:
             await take_copy(self._connection, self.output, outcome.copy_in)
         elif outcome.copy_out is not None:
             await send_copy(self.output, outcome.copy_out)
 
     async def close(self) -> None:
-        """The connection ends: nothing of the session stays."""
+        """Release everything that the session holds when the connection ends."""
         if self._timeout is not None:
             self._timeout.cancel()
         await followed_by(self.session.close(), self._extended.end_transaction)

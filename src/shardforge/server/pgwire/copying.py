@@ -1,4 +1,4 @@
-"""COPY over a client's connection: rows in, and rows out."""
+"""Implements COPY FROM STDIN and COPY TO STDOUT on a client's connection."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ from shardforge.telemetry.counters import COMPILED
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
 _FLUSH, _SYNC = b"HS"
-"""They mean nothing amid a COPY."""
+"""These messages are ignored during a COPY."""
 _BINARY = (1,)
 _FRAME_BYTES = 5
-"""A message's letter and length."""
+"""The size of a message's type byte and length."""
 
 
 class OutOfStepError(NetworkError):
-    """A message, be it a Terminate, in the midst of a COPY: what comes next cannot be told from what belongs to it."""
+    """An unexpected message, even a Terminate, arrived during a COPY, so protocol synchronization is lost."""
 
 
 class Messages(Protocol):
-    """The messages that the client sends."""
+    """The source of the client's messages."""
 
     async def next_message(self) -> frontend.Message: ...
     def bodies_here(self, kind: int) -> list[bytes]: ...
 
 
 async def take_copy(messages: Messages, output: Output, copy: CopyIn) -> None:
-    """COPY FROM STDIN. Raises OutOfStepError, and what the COPY raises."""
+    """Run COPY FROM STDIN. Raises OutOfStepError, or the error of the COPY."""
     await followed_by(_take_rows(messages, output, copy), copy.close)
 
 
@@ -50,7 +50,7 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
     while True:
         kind, body = await messages.next_message()
         if kind == COPY_DATA:
-            more = messages.bodies_here(COPY_DATA)  # some clients send a message a row
+            more = messages.bodies_here(COPY_DATA)  # some clients send one message per row
             await copy.feed(b"".join([body, *more]) if more else body)
         elif kind == COPY_DONE:
             output.complete(await copy.finish())
@@ -63,7 +63,7 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
 
 
 async def send_copy(output: Output, copy: CopyOut) -> None:
-    """COPY TO STDOUT."""
+    """Run COPY TO STDOUT."""
     output.add(backend.copy_response(b"H", copy.columns, binary=copy.binary))
     if isinstance(copy, BinaryOut):
         await _send_tuples(output, copy)
@@ -79,7 +79,7 @@ async def send_copy(output: Output, copy: CopyOut) -> None:
 
 
 async def _send_tuples(output: Output, copy: BinaryOut) -> None:
-    """A message for each tuple. The header comes in the first message, as drivers expect."""
+    """Send one message per tuple. The header is part of the first message, as drivers expect."""
     columns, header = copy.result_columns, HEADER
     shape = output.shape(columns, _BINARY)
     async for rows in copy.batches():
@@ -98,7 +98,7 @@ async def _send_tuples(output: Output, copy: BinaryOut) -> None:
 
 
 async def _send_lines(output: Output, copy: TextOut) -> None:
-    """A message for each line."""
+    """Send one message per line."""
     writer = None
     if COMPILED and copy.form.encoding == copy.settings.client_encoding == UTF8:
         cells = [CellWriter(column.type, False, copy.settings) for column in copy.result_columns]
@@ -135,7 +135,7 @@ async def _send_general(output: Output, copy: TextOut, rows: list[Row]) -> None:
 
 
 def _add_message(output: Output, body: bytes | list[bytes]) -> int:
-    """Queue a CopyData message without copying its body, and return the size of that."""
+    """Queue a CopyData message without copying its body, and return the size of the body."""
     parts = body if isinstance(body, list) else (body,)
     size = sum(map(len, parts))
     output.add(backend.header(b"d", size))

@@ -1,4 +1,4 @@
-"""Messages that a client gets unasked, as fast as it reads: notifications when it is idle, notices amid a statement."""
+"""Delivers asynchronous messages at the client's pace: notifications while it is idle, notices during a statement."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.session.state import SessionState
 
 WRITES_AT_ONCE: Final = 8
-"""The most writes before a ReadyForQuery: some thousand notifications, in ten milliseconds."""
+"""The maximum number of writes before a ReadyForQuery. That is a few thousand notifications, or ten milliseconds."""
 
 
 class Delivery:
@@ -22,7 +22,7 @@ class Delivery:
     def __init__(
         self, session: SessionState, output: Output, log: StatementLog, hang_up: Callable[[QueryError], None]
     ) -> None:
-        """`hang_up` ends the connection with an error."""
+        """`hang_up` closes the connection with an error."""
         self._loop = asyncio.get_running_loop()
         self._log = log
         self._hang_up = hang_up
@@ -32,13 +32,13 @@ class Delivery:
         session.channels.receiver = self
 
     def wake(self) -> None:
-        """Something has come: the client is told in the loop's next pass, with all else that comes meanwhile."""
+        """Schedule a delivery for the next event loop iteration, which includes everything that arrives until then."""
         if not self._due:
             self._due = True
             self._loop.call_soon(self.deliver)
 
     def deliver(self) -> None:
-        """Tell an idle client; another one is told before it is told that it is idle. Notices do not wait for that."""
+        """Send notifications to an idle client, or notices to a busy one, which gets notifications at ReadyForQuery."""
         self._due = False
         if self._session.state == "idle":
             self.send(1)
@@ -46,7 +46,7 @@ class Delivery:
             self._output.speak()
 
     def send(self, writes: int = WRITES_AT_ONCE) -> None:
-        """Write what there is, until the client is slow to read or the others are due: the rest stays in the inbox."""
+        """Send notifications until the client applies backpressure or `writes` is used up. The rest stay queued."""
         output, channels = self._output, self._session.channels
         while channels.inbox and output.writable:
             if not writes:
@@ -58,6 +58,6 @@ class Delivery:
             output.flush()
 
     def end(self, error: QueryError) -> None:
-        """End the connection, but not amid whatever has filled the inbox."""
+        """Close the connection, deferred until the work that filled the inbox has finished."""
         self._log.error(error, self._session)
         self._hang_up(error)

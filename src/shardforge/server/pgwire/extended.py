@@ -1,7 +1,8 @@
-"""The extended query protocol: prepared statements, portals, and what runs between two Syncs.
+"""Implements the extended query protocol: prepared statements, portals, and the work between two Syncs.
 
-Named portals and the cursors of DECLARE are of one kind and share their names: FETCH, MOVE, CLOSE, Execute and Describe
-take either. `Session.cursors` holds them, and ends them with their transaction.
+Named portals and the cursors of DECLARE are the same kind of object and share a namespace, so FETCH, MOVE, CLOSE,
+Execute and Describe accept either. `Session.cursors` holds them, and closes them when their transaction ends.
+
 Source: PostgreSQL 15, chapter 55.2.3; src/backend/tcop/postgres.c and pquery.c.
 """
 
@@ -38,15 +39,15 @@ from shardforge.sql.types.datetime.moments import may_name_now
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000
 PORTION_ROWS: Final = 1000
-"""The most rows of a cursor that are in memory at a time, however many are asked for."""
+"""The maximum number of a cursor's rows in memory at a time, however many the client requests."""
 _COUNTED: Final = ("select", "insert", "update", "delete", "merge")
-"""Kinds of statements whose tag says how many rows there were."""
+"""The kinds of statements whose command tag includes a row count."""
 
 
 class Template:
-    """A statement as its client binds it again and again: all that does not depend on the parameters' values.
+    """The cached part of a repeated Bind: everything that does not depend on the parameter values.
 
-    It holds until the statement of that name is another one, or the session's settings or the catalog have changed.
+    It is invalidated when the named statement is replaced, or when the session's settings or the catalog change.
     """
 
     __slots__ = (
@@ -72,7 +73,7 @@ class Template:
         decoders: list[Decoder],
         shape: Shape | None,
     ) -> None:
-        """`prepared` is what the `named` statement has become where something has changed since it was prepared."""
+        """`prepared` is the `named` statement, refreshed if anything has changed since it was prepared."""
         self._names = session.names()
         self._version = session.settings.meaning_version
         is_fresh = prepared is not None and prepared.has_plan and session.is_fresh(prepared)  # planning may yield
@@ -84,11 +85,11 @@ class Template:
         self.prepared = prepared
         self.decoders = decoders
         self.reads_time = prepared is not None and any(map(may_name_now, prepared.parameter_types))
-        """Whether a parameter may be a word such as 'now'."""
+        """Whether a parameter may be a special input such as 'now'."""
         self.shape = shape
 
     def holds(self, session: Session) -> bool:
-        """Whether the statement would be bound so again. Its Execute then need not check the plan once more."""
+        """Whether the template is still valid. If so, its Execute need not validate the plan again."""
         self._names.held = self._fresh
         return (
             self._version == session.settings.meaning_version
@@ -112,19 +113,19 @@ class Portal:
         cursor: Cursor | None = None,
     ) -> None:
         self.prepared = prepared
-        """None: an empty statement, or the cursor's."""
+        """None for an empty statement, or for a cursor of DECLARE."""
         self.params = params
         self.formats = formats
         self.shape = shape
-        """How its rows travel, if that is known."""
+        """The encoding of its rows, if already known."""
         self.cursor = cursor
-        """The cursor over its rows: from the beginning if it is named, else once a portion is asked for."""
+        """The cursor over its rows. A named portal always has one, and an unnamed one once a row limit is requested."""
         self.ran = False
-        """Whether it has run other than through its cursor."""
+        """Whether it has been run directly, rather than through its cursor."""
         self.failure: Exception | None = None
-        """Why the row of a change that has run at once could not be sent. `Extended.execute` raises it."""
+        """The error from sending the row of a write that ran on the fast path. `Extended.execute` raises it."""
         self.tag = ""
-        """Its command tag, where that does not say how many rows there were."""
+        """Its command tag, if the tag has no row count."""
 
 
 @dataclass(slots=True)
@@ -137,9 +138,9 @@ class Extended:
     empty: set[str] = field(default_factory=set)
     """Names of statements prepared from an empty text."""
     portals: dict[str, Portal] = field(default_factory=dict)
-    """A named one counts only as long as the session has its cursor."""
+    """A named portal is valid only as long as the session has its cursor."""
     templates: dict[bytes, Template] = field(default_factory=dict)
-    """The templates, by what the Bind messages have in common (`frontend.split_bind`)."""
+    """The templates, keyed by the Bind message without its values (`frontend.split_bind`)."""
 
     def parse(self, message: frontend.Parse) -> None:
         """Prepare a statement."""
@@ -150,7 +151,7 @@ class Extended:
             message = message._replace(query=with_escapes(message.query))
         if name and (name in session.prepared or name in self.empty):
             raise QueryError(f'prepared statement "{name}" already exists', "42P05")
-        self.forget(name)  # the unnamed one is gone even if its successor fails
+        self.forget(name)  # the unnamed statement is dropped even if the new one fails
         if len(session.prepared) >= STATEMENTS_MAX:
             raise QueryError(
                 "too many prepared statements",
@@ -171,7 +172,7 @@ class Extended:
 
     def refuse(self, kind: int, error: bytes) -> None:
         """Raise the error of a message that was discarded."""
-        if kind == frontend.REFUSED_PARSE:  # its name is unknown, and a Bind must not run the statement before it
+        if kind == frontend.REFUSED_PARSE:  # its name is unknown, and a Bind must not run the previous statement
             self.forget("")
         raise decode_error(error)
 
@@ -190,7 +191,7 @@ class Extended:
     # ---- portals -------------------------------------------------------------------------------------
 
     def try_bind(self, body: bytes) -> bool:
-        """Make a portal of a statement and its parameters; False, and nothing done: an older one has to be closed."""
+        """Create a portal from a Bind. Returns False, with no effect, if an older portal must be closed first."""
         session = self.session
         frame, values = frontend.split_bind(body)
         template = self.templates.get(frame)
@@ -222,7 +223,7 @@ class Extended:
         return True
 
     def _template(self, frame: bytes, given: int) -> Template:
-        """The present template for the Binds of this form; `given`: how many parameters this one has."""
+        """Build the template for Binds of this form. `given` is the number of parameters in this Bind."""
         session, form = self.session, frontend.read_bind_form(frame)
         named = prepared = self._statement(form.statement)
         decoders: list[Decoder] = []
@@ -247,12 +248,12 @@ class Extended:
         return template
 
     async def bind(self, body: bytes) -> None:
-        """Do what `try_bind` has not done: the unnamed portal has to be closed first."""
+        """Handle a Bind that `try_bind` declined because the unnamed portal must be closed first."""
         await self.drop("")
         self.try_bind(body)
 
     def _cursor(self, name: str, portal: Portal, outcome: Outcome | None = None) -> Cursor:
-        """The cursor that gives a portal's rows in portions. `outcome`: it has run already."""
+        """Create the cursor that returns a portal's rows in portions. `outcome` is given if it has already run."""
         prepared = portal.prepared
         columns = () if prepared is None else prepared.columns or ()
         text = "" if prepared is None else prepared.text
@@ -260,7 +261,7 @@ class Extended:
         return Cursor(name, source, self.session.account, scroll=False, hold=False, statement=text)
 
     async def _run(self, name: str, portal: Portal, outcome: Outcome | None) -> Outcome:
-        """Run the portal when its first rows are fetched, by whomever, unless it has run."""
+        """Run the portal when its first rows are fetched, by Execute or FETCH, unless it has already run."""
         prepared = portal.prepared
         if prepared is None or prepared.columns is None:
             raise _cannot_run(name)
@@ -270,7 +271,7 @@ class Extended:
         return outcome
 
     def portal(self, name: str) -> Portal:
-        """The portal, or cursor, of that name. Raises: 34000."""
+        """Return the portal or cursor with this name. Raises 34000."""
         found = self.portals.get(name)
         if name:
             cursor = self.session.cursors.get(name)
@@ -283,14 +284,14 @@ class Extended:
         return found
 
     def try_drop_unnamed(self) -> bool:
-        """Forget the unnamed portal, unless it has a cursor to close."""
+        """Drop the unnamed portal. Returns False, with no effect, if it has a cursor that must be closed."""
         portal = self.portals.get("")
         if portal is not None and portal.cursor is None:
             del self.portals[""]
         return portal is None or portal.cursor is None
 
     async def drop(self, name: str) -> None:
-        """Forget a portal; none of that name is no error."""
+        """Drop a portal. It is not an error if there is none with this name."""
         portal = self.portals.pop(name, None)
         cursor = self.session.cursors.pop(name, None)
         if cursor is None and portal is not None:
@@ -298,7 +299,7 @@ class Extended:
         if cursor is not None:
             await cursor.close()
 
-    # ---- what clients ask of them --------------------------------------------------------------------
+    # ---- Describe, Execute and Close -----------------------------------------------------------------
 
     def describe(self, kind: str, name: str) -> None:
         """Describe a statement's parameters and rows, or a portal's rows."""
@@ -333,44 +334,45 @@ class Extended:
         self.output.add(self._shape(portal, columns).description)
 
     def take_back_description(self, portal: Portal) -> bool:
-        """Whether the portal was described just now, and the client will not hear that: its columns may still change.
+        """Withdraw the portal's RowDescription if it was just queued, because the columns may still change.
 
-        PostgreSQL locks a statement's tables when it parses it. Here that happens when it runs.
+        Returns whether it was withdrawn. PostgreSQL locks a statement's tables when it parses it, but here they are
+        locked when it runs.
         """
         shape, portal.shape = portal.shape, None
         return shape is not None and self.output.take_back(shape.description)
 
     def _shape(self, portal: Portal, columns: Sequence[OutputColumn]) -> Shape:
-        """How the portal's rows travel, by the settings of this moment."""
+        """Return the encoding of the portal's rows under the current settings."""
         shape = portal.shape
         if shape is None or shape.version != self.session.settings.meaning_version:
             shape = portal.shape = self.output.shape(columns, portal.formats)
         return shape
 
     def try_run(self, portal: Portal, sync_follows: bool) -> Outcome | Parked | None:
-        """`Session.try_run` for a portal. None: it takes `execute`."""
+        """Call `Session.try_run` for a portal. Returns None if the portal needs `execute`."""
         if portal.prepared is None or portal.ran or portal.cursor is not None:
             return None
         return self.session.try_run(portal.prepared, portal.params, is_last=sync_follows)
 
     def try_send(self, portal: Portal, prepared: Prepared, outcome: Outcome, rows_max: int) -> bool:
-        """Answer with the outcome of `try_run`. False: a query has more rows than are wanted, and takes `execute`."""
+        """Send the outcome of `try_run`. Returns False if a query exceeds the row limit, and so needs `execute`."""
         output, rows = self.output, outcome.packed_rows
         if rows_max and rows and len(rows) > rows_max:
             return False
         if rows:
             self._try_add(portal, prepared, rows)
         portal.ran = True
-        if rows_max and rows and len(rows) == rows_max:  # who has got as many is not told the end
+        if rows_max and rows and len(rows) == rows_max:  # at exactly the limit, the portal is suspended
             output.suspend(rows_max)
         else:
             output.complete(outcome.tag)
         if prepared.kind == "transactionstmt" and not self.session.in_block:
-            self.portals.clear()  # the end of a block has a fast path only where no cursor is open
+            self.portals.clear()  # a block ends on the fast path only if no cursor is open
         return True
 
     def _try_add(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
-        """Queue the rows of `try_send`. If that fails or takes long, a query may run again, but not a change."""
+        """Queue the rows of `try_send`. If that fails or is slow, a query may be rerun, but a write must not be."""
         assert prepared.columns is not None, "rows have columns"
         if prepared.kind == "select":
             self.output.add_rows(rows, self._shape(portal, prepared.columns))
@@ -383,16 +385,16 @@ class Extended:
             raise
 
     def is_brief(self, name: str) -> bool:
-        """Whether running the portal computes next to nothing, however long it waits: a COMMIT or ROLLBACK."""
+        """Whether running the portal takes almost no CPU time, however long it waits: a COMMIT or ROLLBACK."""
         portal = self.portals.get(name)
         if portal is None or portal.prepared is None or portal.cursor is not None:
             return False
         return portal.prepared.kind == "transactionstmt" and self.session.commits_plainly
 
     async def execute(self, name: str, rows_max: int, outcome: Outcome | None) -> Outcome | None:
-        """Run a portal, or take its next rows. Returns a COPY for the connection to carry out.
+        """Run a portal, or fetch its next rows. For a COPY, returns the outcome for the connection to run.
 
-        `outcome`: it was parked, and has run.
+        `outcome` is given if the statement was parked and has already run.
         """
         portal, output, session = self.portal(name), self.output, self.session
         prepared = portal.prepared
@@ -437,7 +439,7 @@ class Extended:
     async def _send_portion(
         self, portal: Portal, rows: Sequence[Row], columns: Sequence[OutputColumn], rows_max: int
     ) -> None:
-        """The last rows of a portal. Who has got as many as wanted is not told that there are no more."""
+        """Send a portal's last rows. If they exactly reach the row limit, the portal is reported as suspended."""
         await self.output.rows(rows, columns, portal.formats)
         if len(rows) == rows_max:
             self.output.suspend(rows_max)
@@ -446,14 +448,14 @@ class Extended:
 
     @staticmethod
     def _tag(portal: Portal, count: int) -> str:
-        """The tag after `count` rows of a portal."""
+        """Return the command tag after `count` rows of a portal."""
         prepared = portal.prepared
         if prepared is None:
             return f"SELECT {count}"
         return f"{prepared.tag} {count}" if prepared.kind in _COUNTED else portal.tag
 
     async def _portion(self, name: str, portal: Portal, rows_max: int) -> None:
-        """The next rows of a portal, all for 0."""
+        """Send the next `rows_max` rows of a portal, or all of them for 0."""
         if portal.cursor is None:
             portal.cursor = self._cursor(name, portal)
             if portal.ran:
@@ -474,14 +476,14 @@ class Extended:
                 return
 
     async def bind_again(self, name: str, portal: Portal) -> None:
-        """Put a portal that has not run in the place of one whose transaction was rolled back."""
+        """Replace a portal whose transaction was rolled back with a fresh copy that has not run."""
         await self.end_transaction()
         again = self.portals[name] = Portal(portal.prepared, portal.params, portal.formats, portal.shape)
         if name:
             again.cursor = self.session.cursors[name] = self._cursor(name, again)
 
     async def close(self, kind: str, name: str) -> None:
-        """Close a statement or a portal; closing what is not there is no error."""
+        """Close a statement or a portal. It is not an error if it does not exist."""
         if kind == "S":
             self.forget(name)
         else:
@@ -491,7 +493,7 @@ class Extended:
     # ---- the end of a transaction --------------------------------------------------------------------
 
     def try_end_transaction(self) -> bool:
-        """Do the work of a Sync if it needs no waiting. Return False if a commit has to wait, or a cursor is open."""
+        """Handle a Sync if that needs no waiting. Returns False if a commit must wait, or a cursor is open."""
         session = self.session
         if not session.try_finish_implicit():
             return False
@@ -504,7 +506,7 @@ class Extended:
         return True
 
     async def end_transaction(self) -> None:
-        """Portals do not outlive their transaction."""
+        """Close the portals of a transaction that has ended."""
         if self.portals and not self.session.in_block:
             portals, cursors = list(self.portals.items()), self.session.cursors
             self.portals.clear()

@@ -1,9 +1,9 @@
-"""Runs one coroutine in place, without a trip through the event loop where nothing has to be waited for.
+"""Runs a coroutine inline (a *flow*), without a trip through the event loop unless it has to wait.
 
-An asyncio Task runs each step from the loop's queue, so a statement that needs no waiting would still cost a queue
-hop per message. A `Flow` steps its coroutine at once: when started, when `resume`d by arriving data, and when a
-future that it awaits is done. Code inside awaits futures as usual; it must not ask for the current task
-(`asyncio.timeout`, `asyncio.wait_for`, `TaskGroup`), since there is none.
+An asyncio Task schedules each step on the loop's queue, so even a statement that never waits would cost one hop per
+message. A `Flow` steps its coroutine directly: when it is started, when arriving data `resume`s it, and when a future
+that it awaits is done. Code inside it awaits futures as usual. It must not use the current task (`asyncio.timeout`,
+`asyncio.wait_for`, `TaskGroup`), since there is none.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.server.begun import PARK
 
 
 class Flow:
-    """One coroutine being stepped. `done` is called once, with the exception that ended it or None."""
+    """Steps one coroutine. `done` is called once, with the exception that ended it or None."""
 
     def __init__(
         self,
@@ -25,14 +25,14 @@ class Flow:
         done: Callable[[BaseException | None], None],
         waits: Callable[[], None] = lambda: None,
     ) -> None:
-        """`waits` is called whenever it waits for something else than `resume`."""
+        """`waits` is called whenever the flow waits for something other than `resume`."""
         self._coroutine = coroutine
         self._waits = waits
         self._loop = loop
         self._done = done
         self._waiting: asyncio.Future[Any] | None = None
         self._due: asyncio.Handle | None = None
-        """Its next step, in the loop's next pass."""
+        """The next step, if it is scheduled for the next event loop iteration."""
         self._parked = False
         self._running = False
         self._finished = False
@@ -40,12 +40,12 @@ class Flow:
 
     @property
     def parked(self) -> bool:
-        """Whether it waits for `resume`."""
+        """Whether the flow is waiting for `resume`."""
         return self._parked
 
     @property
     def is_running(self) -> bool:
-        """Whether it is amid a step."""
+        """Whether the flow is currently executing a step."""
         return self._running
 
     def start(self) -> None:
@@ -53,18 +53,18 @@ class Flow:
         self._step(None)
 
     def resume(self, *, cancelled: bool = False) -> None:
-        """Go on, if it is parked. `cancelled`: CancelledError is raised at its next wait."""
+        """Continue the flow if it is parked. With `cancelled`, CancelledError is raised at its next wait."""
         if self._parked:
             self._parked, self._cancel_requested = False, cancelled
             self._step(None)
 
     def cancel(self) -> None:
-        """Raise CancelledError where it waits; where it runs, at its next wait."""
+        """Raise CancelledError at the flow's current wait or, if it is running, at its next wait."""
         if self._finished:
             return
         if self._waiting is not None:
             if not (self._waiting.cancel() or self._waiting.cancelled()):
-                self._cancel_requested = True  # what it waited for has just come: the next wait is cancelled
+                self._cancel_requested = True  # the future has just completed, so cancel the next wait
         elif self._due is not None:
             self._due.cancel()
             self._due = self._loop.call_soon(self._go_on, asyncio.CancelledError())
@@ -75,7 +75,7 @@ class Flow:
             self._cancel_requested = True
 
     def forget_cancel(self) -> None:
-        """A cancellation that has not been raised yet is not to be."""
+        """Discard a cancellation that has not been raised yet."""
         self._cancel_requested = False
 
     def _go_on(self, exception: BaseException | None) -> None:

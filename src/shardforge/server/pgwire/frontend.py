@@ -1,7 +1,7 @@
-"""The messages that a client sends: cutting the byte stream into messages, and reading their bodies. PURE.
+"""Splits a client's byte stream into messages, and decodes their bodies. PURE.
 
-A body that is not what its type says raises NetworkError 08P01; nothing is read past its end.
-Source: PostgreSQL 15, chapter 55.7.
+A body that does not match its message type raises NetworkError 08P01. Nothing is read past the end of a body. Source:
+PostgreSQL 15, chapter 55.7.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ GSSENC_REQUEST = 80877104
 CANCEL_REQUEST = 80877102
 PROTOCOL_3 = 3 << 16
 PROTOCOL_3_2 = PROTOCOL_3 + 2
-"""The newest version that is spoken: 3.0, with cancel keys of more than four bytes."""
+"""The newest supported version. It is 3.0 with cancel keys longer than four bytes."""
 SECRET_BYTES_MAX = 256
 
 MESSAGE_BYTES_MAX = 1 << 30
 """The largest message PostgreSQL accepts."""
 STARTUP_BYTES_MAX = 10_000
 LONG_BYTES: Final = 64 << 10
-"""The reader stops at the length of a longer message, until it is told whether to keep it."""
+"""The reader stops at the header of a longer message, until the caller decides whether to keep it."""
 CUT_MAX: Final = 2048
-"""The messages that are cut at a time. Tiny ones take many times their bytes as objects."""
+"""The maximum number of messages split off at a time. As objects, tiny messages take many times their wire size."""
 
 FRAME_BYTES_KEPT = 256
-"""The longest form of a Bind that is remembered: names and formats count."""
+"""The maximum size of a Bind, without its values, that is cached. Names and formats count."""
 _NULL: Final = 0xFFFF_FFFF
-"""The length of a parameter that is NULL."""
+"""The length field of a NULL parameter."""
 
 QUERY: Final = ord("Q")
 PARSE: Final = ord("P")
@@ -52,10 +52,10 @@ COPY_DATA: Final = ord("d")
 REFUSED: Final = 256
 REFUSED_QUERY: Final = 257
 REFUSED_PARSE: Final = 258
-"""They stand for a message that was discarded. The client waits for ReadyForQuery after the second kind."""
+"""The pseudo-types that replace a discarded message. After `REFUSED_QUERY` the client expects ReadyForQuery."""
 REFUSED_AS: Final = {QUERY: REFUSED_QUERY, FUNCTION_CALL: REFUSED_QUERY, SYNC: REFUSED_QUERY, PARSE: REFUSED_PARSE}
 _DISCARDABLE: Final = (QUERY, PARSE, BIND, FUNCTION_CALL, COPY_DATA)
-"""Any other message with a length beyond the maximum means that the stream is out of step."""
+"""An oversized message of any other type means that protocol synchronization is lost."""
 
 UNNAMED_PORTAL: Final = b"P\0"
 """The most common body of Describe."""
@@ -69,11 +69,11 @@ _INT32 = struct.Struct("!i")
 
 
 class NotPostgresError(NetworkError):
-    """The first bytes are no start-up packet: whoever sent them would not understand an answer."""
+    """The first bytes are not a start-up packet, so the sender would not understand a response."""
 
 
 def malformed(what: str) -> NetworkError:
-    """The error for bytes that do not follow the protocol."""
+    """Return the error for bytes that violate the protocol."""
     return NetworkError(f"invalid message format: {what}", "08P01")
 
 
@@ -91,7 +91,7 @@ def _endings() -> dict[bytes, list[Message]]:
 
 
 _ENDINGS: Final = _endings()
-"""The messages that drivers send behind a Bind, by their bytes. They need not be cut each time."""
+"""The message sequences that drivers send after a Bind, keyed by their bytes, so they need not be parsed each time."""
 _ENDING_BYTES_MAX: Final = max(map(len, _ENDINGS))
 
 
@@ -101,30 +101,33 @@ def _uint32(data: bytes, at: int) -> int:
 
 
 class MessageReader:
-    """Cuts a byte stream into messages. It holds one incomplete message, and the bytes that it has not cut yet."""
+    """Splits a byte stream into messages. It buffers one incomplete message, and any bytes not yet split."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        """The bytes held, as they came: a large message is put together once, when all of it is there."""
+        """The buffered bytes as they arrived. A large message is joined only once, when it is complete."""
         self._held = 0
         self._needed = 0
-        """Do not look at the pieces before they have this many bytes."""
+        """The pieces are not parsed until they total this many bytes."""
         self.long_kind = 0
         self.long_bytes = 0
-        """The length of the long message whose body begins the pieces; 0: there is none."""
+        """The body length of the long message at the start of the pieces, or 0 if there is none."""
         self._passing = 0
-        """The bytes to come of a message that is not collected: they are COPY's data, or else discarded."""
+        """The remaining bytes of a message that is not buffered, because it is streamed COPY data or is discarded."""
         self._discards = False
         self.has_more = False
-        """Whether `feed` may give messages without new bytes."""
+        """Whether `feed` may return messages without new input."""
         self.starting = True
-        """Until authentication begins, packets carry no type byte, must be small, and come one at a time."""
+        """Until authentication begins, packets have no type byte, must be small, and are returned one at a time."""
         self.body_bytes_max = STARTUP_BYTES_MAX
         self.joins_copy_data = True
-        """The data of a COPY is a stream, which clients cut at each row. In replication each CopyData is a message."""
+        """Whether to join CopyData messages.
+
+        COPY data is a stream that clients split per row. Replication messages are not.
+        """
 
     def feed(self, data: bytes) -> list[Message]:
-        """The messages that `data` completes. Raises NetworkError 08P01 for an impossible length."""
+        """Return the messages that `data` completes. Raises NetworkError 08P01 for an invalid length."""
         if self._held or self.long_bytes:
             self._pieces.append(data)
             self._held += len(data)
@@ -136,14 +139,14 @@ class MessageReader:
         return self._pass(data) if self._passing else self._cut(data, [])
 
     def resume(self) -> list[Message]:
-        """The bytes that waited behind a start-up packet, cut as typed messages."""
+        """Switch to typed messages, and parse the bytes that were buffered after the start-up packet."""
         self.starting = False
         self._needed = 0
         return self.feed(b"")
 
     @property
     def has_long(self) -> bool:
-        """Whether all of a long message is here."""
+        """Whether a long message has fully arrived."""
         return 0 < self.long_bytes <= self._held
 
     @property
@@ -152,11 +155,11 @@ class MessageReader:
         return self._discards and self._passing > 0
 
     def long_body(self) -> list[bytes]:
-        """The body of the long message, in pieces."""
+        """Return the body of the long message, in pieces."""
         return sliced.divided(self._pieces, self.long_bytes)[0]
 
     def end_long(self) -> None:
-        """Continue behind the long message. What is missing of it is discarded as it arrives."""
+        """Skip past the long message. Any part of it that has not arrived yet is discarded on arrival."""
         self._pieces = sliced.divided(self._pieces, self.long_bytes)[1]
         self._passing, self._discards = max(self.long_bytes - self._held, 0), True
         self._held = max(self._held - self.long_bytes, 0)
@@ -238,7 +241,7 @@ class MessageReader:
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes received and not yet cut into messages."""
+        """The number of bytes received but not yet split into messages."""
         return self._held
 
 
@@ -267,7 +270,7 @@ class Startup(NamedTuple):
 
 
 def read_startup(body: bytes) -> Startup:
-    """A start-up, SSL, GSS encryption or cancel request."""
+    """Decode a start-up, SSL, GSS encryption or cancel request."""
     if len(body) < 4:
         raise malformed("a start-up packet without a version")
     (code,) = _LENGTH.unpack_from(body)
@@ -288,7 +291,7 @@ def read_startup(body: bytes) -> Startup:
 
 
 def read_query(body: bytes) -> str:
-    """The text of a Query message."""
+    """Decode the text of a Query message."""
     text, end = _string(body, 0)
     if end != len(body):
         raise malformed("bytes after a query's text")
@@ -296,7 +299,7 @@ def read_query(body: bytes) -> str:
 
 
 class Parse(NamedTuple):
-    """Parse: a statement to prepare; a parameter type of 0 is to be inferred."""
+    """A Parse message. A parameter type of 0 means that the type is inferred."""
 
     name: str
     query: str
@@ -304,7 +307,7 @@ class Parse(NamedTuple):
 
 
 def read_parse(body: bytes) -> Parse:
-    """The fields of a Parse message."""
+    """Decode a Parse message."""
     name, offset = _string(body, 0)
     query, offset = _string(body, offset)
     try:
@@ -316,13 +319,13 @@ def read_parse(body: bytes) -> Parse:
 
 
 def parse_body(name: str, query: str, parameter_types: Sequence[int]) -> bytes:
-    """The body of a Parse message, as `read_parse` reads it."""
+    """Encode the body of a Parse message. This is the inverse of `read_parse`."""
     types = struct.pack(f"!H{len(parameter_types)}I", len(parameter_types), *parameter_types)
     return name.encode() + b"\0" + query.encode() + b"\0" + types
 
 
 class BindForm(NamedTuple):
-    """The common part of Binds that differ only in their parameters' values."""
+    """The part that Bind messages have in common if they differ only in their parameter values."""
 
     portal: str
     statement: str
@@ -332,9 +335,9 @@ class BindForm(NamedTuple):
 
 
 def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
-    """A Bind message without its parameters, for `read_bind_form`, and their raw values.
+    """Split a Bind into its form, for `read_bind_form`, and its raw parameter values.
 
-    A client binds the same few statements over and over: what is the same each time is read once.
+    A client binds the same few statements repeatedly, so the form needs to be decoded only once.
     """
     values: list[bytes | None] = []
     try:
@@ -364,7 +367,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
 
 
 def read_bind_form(frame: bytes) -> BindForm:
-    """The form in the first part of `split_bind`."""
+    """Decode the form that `split_bind` returned."""
     portal, offset = _string(frame, 0)
     statement, offset = _string(frame, offset)
     try:
@@ -384,7 +387,7 @@ def _formats(body: bytes, offset: int) -> tuple[tuple[int, ...], int]:
 
 @lru_cache(maxsize=512)
 def read_target(body: bytes) -> tuple[str, str]:
-    """The kind ('S' statement, 'P' portal) and name of a Describe or Close message."""
+    """Decode the kind ('S' statement, 'P' portal) and the name in a Describe or Close message."""
     if body[:1] not in (b"S", b"P"):
         raise malformed("neither a statement nor a portal")
     return body[:1].decode(), _string(body, 1)[0]
@@ -392,7 +395,7 @@ def read_target(body: bytes) -> tuple[str, str]:
 
 @lru_cache(maxsize=512)
 def read_execute(body: bytes) -> tuple[str, int]:
-    """The portal and the row limit (0: all) of an Execute message."""
+    """Decode the portal name and the row limit (0 for none) of an Execute message."""
     portal, offset = _string(body, 0)
     if len(body) != offset + 4:
         raise malformed("an Execute message of the wrong size")
@@ -400,7 +403,7 @@ def read_execute(body: bytes) -> tuple[str, int]:
 
 
 class FunctionCall(NamedTuple):
-    """FunctionCall: a function by its oid, the formats of its arguments and of its result."""
+    """A FunctionCall message: the function's oid, its arguments, and the argument and result formats."""
 
     function: int
     formats: tuple[int, ...]
@@ -409,7 +412,7 @@ class FunctionCall(NamedTuple):
 
 
 def read_function_call(body: bytes) -> FunctionCall:
-    """The fields of a FunctionCall message."""
+    """Decode a FunctionCall message."""
     arguments: list[bytes | None] = []
     try:
         (function,) = _LENGTH.unpack_from(body)
@@ -435,7 +438,7 @@ def read_function_call(body: bytes) -> FunctionCall:
 
 
 def read_sasl_initial(body: bytes) -> tuple[str, bytes]:
-    """The mechanism and first data of a SASLInitialResponse."""
+    """Decode the mechanism and the initial data of a SASLInitialResponse."""
     mechanism, offset = _string(body, 0)
     if len(body) < offset + 4:
         raise malformed("a SASL response that ends early")
@@ -447,5 +450,5 @@ def read_sasl_initial(body: bytes) -> tuple[str, bytes]:
 
 
 def read_copy_fail(body: bytes) -> str:
-    """The client's reason in a CopyFail message."""
+    """Decode the client's reason in a CopyFail message."""
     return _string(body, 0)[0]

@@ -1,7 +1,7 @@
-"""The function call message, by which libpq's lo_* functions reach large objects.
+"""Handles the FunctionCall message, which libpq's lo_* functions use to access large objects.
 
-A call is a SELECT of the one function, with its arguments as parameters.
-Source: PostgreSQL 15, src/backend/tcop/fastpath.c; chapter 55.2.5.
+A call runs as a SELECT of that function, with its arguments as parameters. Source: PostgreSQL 15,
+src/backend/tcop/fastpath.c; chapter 55.2.5.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from shardforge.sql.session.transaction.control import check_failed_block
 
 
 def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:
-    """(the SELECT of a function, the types of its arguments). Raises: 42883, 0A000."""
+    """Return the SELECT that calls a function, and the function's argument types. Raises 42883 or 0A000."""
     row, known = pgdata.proc_by_oid(oid), session.catalog.routines.get(oid)
     if row is not None:
         schema, name, types = "pg_catalog", row.proname, tuple(row.proargtypes)
@@ -38,7 +38,7 @@ def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:
 
 
 async def answer_call(session: Session, parameters: ParameterDecoder, body: bytes) -> list[bytes]:
-    """Carry out a function call message; the answer, in pieces."""
+    """Run a FunctionCall message, and return the response in pieces."""
     check_failed_block(session, None)
     call = frontend.read_function_call(body)
     text, types = _statement(session, call.function)

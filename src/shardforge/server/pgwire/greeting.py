@@ -1,4 +1,4 @@
-"""The result of a login, with which a conversation begins: the client's identity and its session."""
+"""Defines the result of a login, from which a conversation starts: the client's identity and its session."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from shardforge.server.pgwire.kept import Kept
 from shardforge.sql.session.session import Session
 
 
-class Closed(Exception):  # noqa: N818  # not an error: the client has gone
-    """The connection has ended; there is nobody to tell."""
+class Closed(Exception):  # noqa: N818  # not an error: the client has disconnected
+    """The connection has ended, so no error can be sent to the client."""
 
 
 @dataclass(slots=True)
@@ -22,4 +22,4 @@ class Greeting:
     replication: bool = False
     """Whether the client may send the commands of logical replication."""
     kept: Kept | None = None
-    """Given if the client is the Python API."""
+    """Set if the client is the Python API."""

@@ -1,8 +1,8 @@
-"""A connection that the Python client keeps between its calls, each of which must seem to have a session of its own.
+"""Supports the Python client's pooled (*kept*) connections, on which each call must appear to have its own session.
 
-A call lasts from a Parse to the next ReadyForQuery outside a block. Only the node knows what a statement has left in
-the session, so it reports that in the call's last answer, and the client needs no round trip to clean up.
-`encoding/kept.py` has the additions to the protocol.
+A call lasts from a Parse to the next ReadyForQuery outside a transaction block. Only the node knows what state a
+statement has left in the session, so it reports that in the call's last response, and the client needs no round trip to
+clean up. `encoding/kept.py` defines the protocol extensions.
 
 Invariants: a call runs only if a new login would give it the same session. No error invites a retry once the call may
 have committed something.
@@ -31,7 +31,7 @@ RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Kept:
-    """The calls of one kept connection."""
+    """Tracks the calls of one pooled connection."""
 
     def __init__(self, sessions: Sessions, session: Session) -> None:
         self._sessions = sessions
@@ -41,20 +41,20 @@ class Kept:
         self._overrides = session.settings.overrides()
         self._settings_version = -1
         self._has_own_settings = False
-        """As of `_settings_version`."""
+        """Whether the session has changed its settings, as of `_settings_version`."""
         self._is_retired = False
         self._is_reported_reusable: bool | None = None
-        """The login reports it in any case, because the client refuses a server that does not."""
+        """The last reported value. The login always reports one, because the client refuses a server that does not."""
         self._result_bytes = 0
         self._is_in_call = False
 
     def _version(self) -> tuple[object, ...]:
-        """Changes whenever `_basis_of_login` may, but for the passing of time."""
+        """Return a value that changes whenever `_basis_of_login` may change, except through the passage of time."""
         sessions, own = self._sessions, self._session.instance
         return own.catalog.changed, (sessions.instance or own).catalog.changed, sessions.live.changes
 
     def _basis_of_login(self) -> tuple[object, ...]:
-        """All that decides whether the client may log in, and with which settings."""
+        """Return everything that determines whether the client may log in, and with which settings."""
         session, live = self._session, self._sessions.live
         catalog = (self._sessions.instance or session.instance).catalog
         role = catalog.role_named(session.user)
@@ -63,7 +63,7 @@ class Kept:
         return role, verifier, catalog.groups_of(session.user), catalog.database_named(session.database), live.changes
 
     def begin(self) -> None:
-        """A Parse has come. Raises 57P01 if it begins a call that needs a new login."""
+        """Handle a Parse. Raises 57P01 if it starts a call that needs a new login."""
         session, sessions = self._session, self._sessions
         if self._is_in_call:
             return
@@ -81,7 +81,7 @@ class Kept:
         self._is_in_call, self._result_bytes = True, 0
 
     def check(self, text: str, prepared: Prepared) -> None:
-        """Raises 0A000 for a statement that would outlast its call, or that needs more than one answer."""
+        """Raise 0A000 for a statement that would outlast its call, or that needs more than one response."""
         self._check_encoding()
         if text.startswith(OWN):
             return
@@ -92,7 +92,7 @@ class Kept:
             raise unsupported("COPY through the client in a call", hint="Use `query`, `load`, or a PostgreSQL driver.")
 
     def count(self, size: int) -> None:
-        """Rows of this size are about to be sent. Raises 54000 if the call's results are too large."""
+        """Count the size of rows that are about to be sent. Raises 54000 if the call's results are too large."""
         self._check_encoding()
         self._result_bytes += size
         if self._result_bytes > RESULT_BYTES_MAX:
@@ -104,19 +104,19 @@ class Kept:
             )
 
     def _check_encoding(self) -> None:
-        """The client has encoded all parameters of the call before it could learn of a change."""
+        """Require UTF8, because the client encoded all parameters of the call before it could learn of a change."""
         if self._session.settings.client_encoding != UTF8:
             raise unsupported("a client_encoding other than UTF8 in a call")
 
     async def check_repetition(self, error: DatabaseError) -> None:
-        """Raises 01S00 if a failed statement was carried out before, and 22023 if its key is another transaction's."""
+        """Raise 01S00 if a failed statement has already committed, and 22023 if its key is another transaction's."""
         if await is_failed_repetition(self._session, error):
             raise QueryError("the transaction was committed before", COMMITTED_BEFORE) from error
 
     def error_response(self, error: DatabaseError, severity: str) -> bytes:
-        """The ErrorResponse, with what the client has to know about a retry."""
+        """Encode the ErrorResponse, with the fields that the client needs to decide on a retry."""
         session = self._session
-        # A new session may get newer data, or a node that serves.
+        # A new session may get newer data, or a node that is serving.
         self._is_retired |= session.instance.is_stale and error.is_retryable
         error = reported_error(session, error)
         family = next(one for one in type(error).__mro__ if DatabaseError in (one, one.__base__))
@@ -127,9 +127,9 @@ class Kept:
         return backend.error_response(error, severity=severity, more=fields)
 
     def end(self) -> bytes:
-        """End the call. Returns the ParameterStatus for the client, if it needs one."""
+        """End the call. Returns the ParameterStatus to send to the client, if one is needed."""
         session = self._session
-        session.is_spare |= self._is_in_call  # a new connection is not spare: its first call is on the way
+        session.is_spare |= self._is_in_call  # a new connection is not spare: its first call is in flight
         self._is_in_call = False
         session.forget_call()
         is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())
@@ -139,12 +139,12 @@ class Kept:
         return backend.parameter_status(REUSABLE, "on" if is_reusable else "off")
 
     def _is_cut_off(self) -> bool:
-        """Whether the session only reads because its node had no majority. The next login may find one."""
+        """Whether the session is read-only because its node had no majority. A new login may find one."""
         instance, stale_reads = self._session.instance, self._sessions.stale_reads
         return instance.is_stale and (stale_reads is None or instance is not stale_reads.instance)
 
     def _has_leftovers(self) -> bool:
-        """Whether a later call could notice anything that this one has left."""
+        """Whether this call has left any session state that a later call could observe."""
         session, settings = self._session, self._session.settings
         if settings.version != self._settings_version:
             self._has_own_settings = settings.overrides() != self._overrides
@@ -153,5 +153,5 @@ class Kept:
 
 
 def refused_login(error: DatabaseError) -> DatabaseError:
-    """The error of a login in the form that gets through libpq."""
+    """Wrap a login error in a form that survives libpq's error handling."""
     return DatabaseError(LOGIN_MARK + encode_error(error).hex(), error.sqlstate)

@@ -1,7 +1,7 @@
-"""Rows as the CopyData messages of a COPY TO in text or CSV, straight from stored rows where they are packed. PURE.
+"""Encodes rows as the CopyData messages of a text or CSV COPY TO, directly from packed rows if possible. PURE.
 
-This module is written for mypyc, and for UTF-8. Its twin is `TextOut.lines`, which the plain build uses for all rows,
-and the compiled one for large rows and other encodings.
+This module is written for mypyc, and for UTF-8. Its counterpart is `TextOut.lines`, which the plain build uses for all
+rows, and the compiled build for large rows and other encodings.
 
 Invariant: both write the same bytes.
 """
@@ -27,7 +27,7 @@ _COPY_DATA: Final = 100
 _NEWLINE: Final = 10
 _BACKSLASH: Final = 92
 _NEVER_IN_NUMBERS: Final = ',;|"\\\b\f\n\r\t\v'
-"""No number, boolean, UUID or ISO date has one of these characters."""
+"""No number, boolean, UUID or ISO date contains any of these characters."""
 
 
 @final
@@ -48,12 +48,12 @@ class LineWriter:
             {ord(one): one for one in (form.delimiter, form.quote, "\n", "\r")} if form.csv else text_escapes(form)
         )
         self._special = bytes([ord(special[code][-1]) if code in special else 0 for code in range(256)])
-        """Not zero for the bytes that need quotes or an escape. In text, it is the byte that follows the backslash."""
+        """Nonzero for the bytes that need quoting or escaping. In text format, the value follows the backslash."""
         self._numbers_are_plain = all(chr(code) in _NEVER_IN_NUMBERS for code in special)
         self._field = BytesWriter()
 
     def write(self, rows: Sequence[Row], start: int) -> tuple[bytes, int]:
-        """Return the messages of some rows from `start` on, and the next row's index. It stops before a large row."""
+        """Encode some rows from `start` on, and return the bytes and the next row's index. Stops before a large row."""
         columns = self._columns.of(packing_of(rows))
         out = BytesWriter()
         while start < len(rows) and len(out) <= _PIECE_BYTES:
@@ -97,7 +97,7 @@ class LineWriter:
         return False
 
     def _is_ambiguous(self, out: BytesWriter, at: i64) -> bool:
-        """Whether a field of CSV would be read as NULL, or as the end of the data."""
+        """Whether a CSV field would be read as NULL, or as the end-of-data marker."""
         return self._csv and (
             _rest_equals(out, at, self._null_text) or (self._is_alone and _rest_equals(out, at, b"\\."))
         )
@@ -136,7 +136,7 @@ def _write_encoded(out: BytesWriter, column: Column, value: object) -> bool:
 
 
 def _rest_equals(out: BytesWriter, at: i64, text: bytes) -> bool:
-    """Whether exactly this text stands from `at` on."""
+    """Whether the output from `at` on equals `text`."""
     size: i64 = len(text)
     if len(out) - at != size:
         return False

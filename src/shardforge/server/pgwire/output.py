@@ -1,7 +1,8 @@
-"""The output of a connection: messages are collected until there is a reason to write them.
+"""Buffers a connection's output messages until there is a reason to write them.
 
-A Sync, a Flush, an error or a notice makes all that came before it *due*. What is due is written when the client's
-messages are answered, or have to wait; the rest only with it, or when it has grown large, as PostgreSQL does.
+A Sync, a Flush, an error or a notice makes everything before it *due*. Due output is written when the client's messages
+have been answered, or have to wait. As in PostgreSQL, other output is written only once it becomes due, or when the
+buffer has grown large.
 """
 
 from __future__ import annotations
@@ -33,24 +34,24 @@ _SEVERITIES = {
     for rank, name in enumerate(("DEBUG5", "DEBUG4", "DEBUG3", "DEBUG2", "DEBUG1", "LOG", "NOTICE", "WARNING", "ERROR"))
 }
 _SEVERITIES["DEBUG"] = _SEVERITIES["DEBUG1"]
-"""How client_min_messages ranks them; INFO is always told."""
+"""The order of severities for client_min_messages. INFO is always sent."""
 
 WRITE_BYTES: Final = 64 * 1024
-"""More than this is written out while a result is still being made."""
+"""A buffer larger than this is written out even while a result is still being produced."""
 READY_BYTES: Final = 6
 
 
 class Output:
-    """Collects messages. `drained` holds a result back while the client does not read."""
+    """The output buffer of one connection. `drained` applies backpressure while the client is not reading."""
 
     def __init__(self, session: Session, telemetry: Telemetry, kept: Kept | None) -> None:
         """`kept` is given for a connection of the Python client."""
         self._shapes = Shapes(session.settings, is_kept=kept is not None)
         self.kept = kept
         self.notices = session.notices
-        """Where the session puts what it has to say beside its results."""
+        """The session's queue of notices."""
         self.tag = ""
-        """The command tag of the last statement, which tells how many rows it had."""
+        """The command tag of the last statement, which includes its row count."""
         self._telemetry = telemetry
         self._pieces: list[bytes] = []
         self._size = 0
@@ -60,7 +61,7 @@ class Output:
         """The number of pieces that have left the queue."""
         self._ended = False
         self._amid = False
-        """Whether a part of a message has been written."""
+        """Whether a message has been only partly written."""
         self._transport: asyncio.WriteTransport | None = None
         self._writable: asyncio.Future[None] | None = None
 
@@ -74,7 +75,7 @@ class Output:
         self._size += len(message)
 
     def add_copy_data(self, bodies: Sequence[bytes]) -> None:
-        """Queue a CopyData message for each. A large one is not copied."""
+        """Queue a CopyData message for each body. A large body is not copied."""
         for body in bodies:
             if len(body) > LARGE_BYTES:
                 self.add(backend.header(b"d", len(body)))
@@ -83,7 +84,7 @@ class Output:
                 self.add(backend.copy_data(body))
 
     def add_text(self, message: bytes) -> None:
-        """Queue an error, a notice, a notification or a parameter's value, in the client's character set."""
+        """Queue an error, a notice, a notification or a parameter status, in the client's encoding."""
         encoding = self._shapes.settings.client_encoding
         self.add(message if encoding == UTF8 else to_client(message, encoding))
 
@@ -95,7 +96,7 @@ class Output:
             self.add_text(self.kept.error_response(error, severity))
 
     def take_back(self, message: bytes) -> bool:
-        """Whether this was the last message, and not due: then it is never written."""
+        """Withdraw `message` if it is the last one queued and is not due. Returns whether it was withdrawn."""
         pieces = self._pieces
         if len(pieces) == self._due or pieces[-1] != message:
             return False
@@ -103,11 +104,11 @@ class Output:
         return True
 
     def position(self) -> int:
-        """The number of all pieces so far."""
+        """Return the total number of pieces queued so far."""
         return self._gone + len(self._pieces)
 
     def take_back_since(self, position: int) -> bool:
-        """Whether nothing behind a position is due or written: then it never is."""
+        """Withdraw everything after a position, unless any of it is due or written. Returns whether it did."""
         kept = position - self._gone
         if kept < self._due:
             return False
@@ -116,11 +117,11 @@ class Output:
         return True
 
     def mark_due(self) -> None:
-        """The client may wait for all that is queued."""
+        """Mark everything queued as due, because the client may be waiting for it."""
         self._due = len(self._pieces)
 
     def ready(self, status: str) -> None:
-        """ReadyForQuery, which makes all before it due."""
+        """Queue ReadyForQuery, which makes everything before it due."""
         if self.kept is not None and status == "I":
             self.add(self.kept.end())
         pieces = self._pieces
@@ -129,7 +130,7 @@ class Output:
         self._due = len(pieces)
 
     def send_due(self) -> None:
-        """Write what is due, or everything where much is queued."""
+        """Write the due output, or all output if the buffer is large."""
         pieces, due = self._pieces, self._due
         if not due and self._size <= WRITE_BYTES:
             return
@@ -168,12 +169,12 @@ class Output:
     # ------------------------------------------------------------ flow control
 
     def pause(self) -> None:
-        """The transport's buffer is full."""
+        """Record that the transport's buffer is full."""
         if self._writable is None:
             self._writable = asyncio.get_running_loop().create_future()
 
     def resume(self) -> None:
-        """The transport's buffer has room again (or the connection is lost, and writing is harmless)."""
+        """Record that the transport's buffer has room again, or that the connection is lost and writing is harmless."""
         if self._writable is not None:
             if not self._writable.done():
                 self._writable.set_result(None)
@@ -181,11 +182,11 @@ class Output:
 
     @property
     def writable(self) -> bool:
-        """Whether the client takes what is written."""
+        """Whether the client is keeping up with the output."""
         return self._writable is None
 
     async def drained(self) -> None:
-        """Write what is queued, and wait until the client has taken enough of it."""
+        """Write the queued output, and wait until the client has read enough of it."""
         if self._size > LARGE_BYTES:
             await self._send_slowly()
         self.flush()
@@ -193,7 +194,7 @@ class Output:
             await shielded(self._writable)
 
     async def _send_slowly(self) -> None:
-        """Write what is queued, a part only when the client has taken those before: TLS encrypts each at once."""
+        """Write the queued output part by part at the client's pace, because TLS encrypts each write in one step."""
         self._gone += len(self._pieces)
         pieces = sliced.gathered(self._pieces, self._size)
         self._pieces, self._size, self._due = [], 0, 0
@@ -205,7 +206,7 @@ class Output:
             for part in parts:
                 self._write(part)
                 await (yield_now() if self._writable is None else shielded(self._writable))
-        finally:  # whatever ends it, a message that has begun is whole
+        finally:  # never leave a message half written
             for part in parts:
                 self._write(part)
             self._amid = False
@@ -213,7 +214,7 @@ class Output:
     # ------------------------------------------------------------ results
 
     def send_notices(self) -> None:
-        """NoticeResponses for what the session has to say."""
+        """Queue a NoticeResponse for each of the session's notices."""
         if self.notices:
             least = _SEVERITIES.get(self._shapes.settings.show("client_min_messages").upper(), 0)
             for severity, notice in self.notices:
@@ -224,13 +225,13 @@ class Output:
             self.mark_due()
 
     def speak(self) -> None:
-        """Write what the session has to say while its statement runs, unless the client is slow to read."""
+        """Write the session's notices while its statement runs, unless the client is reading slowly."""
         if self._writable is None and not self._amid:
             self.send_notices()
             self.flush()
 
     def complete(self, tag: str) -> None:
-        """CommandComplete, after the statement's notices."""
+        """Queue CommandComplete, after the statement's notices."""
         if self.notices:
             self.send_notices()
         self.tag = tag
@@ -239,35 +240,35 @@ class Output:
         self._size += len(message)
 
     def suspend(self, count: int) -> None:
-        """PortalSuspended, after `count` rows."""
+        """Queue PortalSuspended after `count` rows."""
         self.tag = "SELECT 1" if count == 1 else f"SELECT {count}"
         self.add(backend.PORTAL_SUSPENDED)
 
     def shape(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> Shape:
-        """How rows of `columns` travel."""
+        """Return the encoding for rows with these columns and formats."""
         return self._shapes.of(columns, formats)
 
     def row_description(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> None:
-        """RowDescription."""
+        """Queue a RowDescription."""
         self.add(self._shapes.of(columns, formats).description)
 
     def add_rows(self, rows: Sequence[Row], shape: Shape, *, described: bool = False, kind: bytes = b"D") -> None:
-        """Queue DataRow messages; `described`: behind a RowDescription."""
+        """Queue DataRow messages. With `described`, a RowDescription precedes them."""
         pieces = [shape.description] if described else []
         self._size += (len(shape.description) if described else 0) + shape.write(rows, pieces, kind)
-        self._pieces += pieces  # all or none: a large row may be declined (`yielding.run_or_decline`)
+        self._pieces += pieces  # all or nothing: a large row may abort the fast path (`yielding.run_or_decline`)
 
     async def rows(
         self, rows: Sequence[Row], columns: Sequence[OutputColumn], formats: Sequence[int], kind: bytes = b"D"
     ) -> None:
-        """DataRow messages, or the same under another letter. The rows may be packed."""
+        """Send rows, which may be packed, as DataRow messages or in the same format with another type byte."""
         if not rows:
             return
         shape = self._shapes.of(columns, formats)
         at_once = max(1, backend.CELLS_AT_ONCE // max(1, len(columns)))
         for start in range(0, len(rows), at_once):
             if start:
-                yield_point()  # a client that reads fast never makes this wait
+                yield_point()  # with a fast client, this loop would otherwise never yield
             before = self._size
             self.add_rows(rows[start : start + at_once], shape, kind=kind)
             if self.kept is not None and kind == b"D":
@@ -276,7 +277,7 @@ class Output:
                 await self.drained()
 
     async def send_rows(self, outcome: Outcome, columns: Sequence[OutputColumn], formats: Sequence[int]) -> int:
-        """All rows; returns their number."""
+        """Send all rows of an outcome, and return their number."""
         count = 0
         if outcome.packed_batches is not None:
             async for batch in outcome.packed_batches:
@@ -290,8 +291,9 @@ class Output:
     async def send_outcome(
         self, outcome: Outcome, columns: Sequence[OutputColumn] | None, formats: Sequence[int]
     ) -> str:
-        """All rows and CommandComplete; returns the tag."""
-        count = 0 if columns is None else await self.send_rows(outcome, columns, formats)  # a rule's may be undescribed
+        """Send all rows and CommandComplete, and return the command tag."""
+        # A rule's rows may lack columns.
+        count = 0 if columns is None else await self.send_rows(outcome, columns, formats)
         tag = outcome.complete(count)
         if outcome.packed_rows is not None and tag == "SELECT":
             tag = f"SELECT {count}"

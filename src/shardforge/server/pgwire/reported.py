@@ -1,4 +1,4 @@
-"""The settings that a client is told of unasked (ParameterStatus), and those that its socket follows."""
+"""Reports settings to the client (ParameterStatus), and applies the keepalive settings to its socket."""
 
 from __future__ import annotations
 

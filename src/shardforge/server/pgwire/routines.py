@@ -1,8 +1,9 @@
-"""The place in PostgreSQL's source that an error's fields F, L and R name, where programs look at it. PURE.
+"""Supplies the PostgreSQL source location (error fields F, L and R) for the errors where clients rely on it. PURE.
 
-Drivers prepare again on `RevalidateCachedQuery`; many web applications look for `_bt_check_unique`, `string_to_uuid` or
-`errorMissingColumn`. An error that nobody is known to ask about names no routine.
-Source: PostgreSQL 15's own answers.
+Drivers prepare a statement again on `RevalidateCachedQuery`. Many web applications check for `_bt_check_unique`,
+`string_to_uuid` or `errorMissingColumn`. Errors that no client is known to inspect have no routine.
+
+Source: the responses of PostgreSQL 15.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ _ROUTINES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "57014": (("", "ProcessInterrupts"),),
     "57P01": (("", "ProcessInterrupts"),),
 }
-"""The beginning of the message and the routine, by SQLSTATE."""
+"""The (message prefix, routine) pairs for each SQLSTATE."""
 
 
 _RAISE: Final = ("pl_exec.c", "3891", "exec_stmt_raise")
 
 
 def source_of(error: DatabaseError) -> tuple[str, str, str]:
-    """The file, line and routine that PostgreSQL names for an error or notice, each of them or nothing.
+    """Return the file, line and routine that PostgreSQL reports for an error or notice. Each may be empty.
 
-    What RAISE sends has all three: listeners of asyncpg expect them.
+    Messages from RAISE have all three, because asyncpg's listeners expect them.
     """
     if error.context and error.context.partition("\n")[0].endswith(" at RAISE"):
         return _RAISE

@@ -1,7 +1,7 @@
-"""Rows as DataRow messages, straight from stored rows where they are packed (`storage.rows.packing`). PURE.
+"""Encodes rows as DataRow messages, directly from the stored bytes if they are packed (`storage.rows.packing`).
 
-This module is written for mypyc. Its twin is `backend.data_rows`, which the plain build uses for all rows, and the
-compiled one for large rows.
+This module is PURE, and written for mypyc. Its counterpart is `backend.data_rows`, which the plain build uses for all
+rows, and the compiled build for large rows.
 
 Invariant: both write the same bytes.
 """
@@ -27,7 +27,7 @@ _PIECE_BYTES: Final = 1 << 17
 
 @final
 class RowWriter:
-    """Writes the rows of one result in the formats asked for."""
+    """Writes the rows of one result in the requested formats."""
 
     def __init__(self, writers: list[CellWriter], encoders: list[Encoder]) -> None:
         self._encoders = encoders
@@ -56,7 +56,7 @@ class RowWriter:
         return total + len(out)
 
     def _write_large(self, row: Row, encoded: dict[int, bytes], pieces: list[bytes], kind: bytes) -> int:
-        """`encoded` has values that need not be encoded again, by their columns."""
+        """Write a large row. `encoded` holds the values that are already encoded, by column index."""
         values, encoders = list(row), list(self._encoders)
         for column, data in encoded.items():
             values[column], encoders[column] = data, bytes
@@ -64,7 +64,7 @@ class RowWriter:
 
 
 def _write_row(out: BytesWriter, letter: u8, row: Row, columns: list[Column]) -> dict[int, bytes] | None:
-    """Write one message. Of a large row it writes a part, and returns the large value if it has encoded that."""
+    """Write one message and return None. For a large row, stop early and return any large value already encoded."""
     out.append(letter)
     head: i64 = len(out)
     write_i32_be(out, 0)

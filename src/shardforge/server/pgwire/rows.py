@@ -1,4 +1,4 @@
-"""How the rows of a statement travel to one client: their description, and an encoder for each column."""
+"""Builds and caches the *shape* of a result: its RowDescription, and an encoder for each column."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ from shardforge.storage.rows.packing import packing_of
 from shardforge.telemetry.counters import COMPILED
 
 _STYLED: Final = frozenset({17, 1001, 700, 701, 1021, 1022, 1082, 1114, 1184, 1115, 1182, 1185, *range(3908, 3914)})
-"""bytea, floats, dates and timestamps, with their arrays and ranges. Only their default texts are read exactly."""
+"""bytea, floats, dates and timestamps, with their arrays and ranges.
+
+The Python client parses only their default text formats exactly.
+"""
 
 
 class Shape:
-    """How the rows of one statement travel in the formats asked for."""
+    """The description and the encoders for one statement's rows in the requested formats."""
 
     __slots__ = ("columns", "description", "encoders", "version", "writer")
 
@@ -45,7 +48,7 @@ class Shape:
         """The version of the settings that it depends on."""
 
     def write(self, rows: Sequence[Row], pieces: list[bytes], kind: bytes = b"D") -> int:
-        """Add a message for each row, packed or not, to `pieces`; returns their size."""
+        """Append a message for each row, packed or not, to `pieces`, and return their total size."""
         if self.writer is not None:
             return self.writer.write(rows, pieces, kind)
         packing = packing_of(rows)
@@ -53,19 +56,19 @@ class Shape:
 
 
 class Shapes:
-    """The row shapes of one session, remembered until a setting that they depend on changes."""
+    """The row shapes of one session, cached until a setting that they depend on changes."""
 
     def __init__(self, settings: Settings, *, is_kept: bool) -> None:
-        """`is_kept`: for the Python client, which gets the names of types, and texts that it can read exactly."""
+        """`is_kept` is set for the Python client, which gets type names, and text formats that it can parse exactly."""
         self.settings = settings
         self._is_kept = is_kept
         self._version = -1
         self._encoders: dict[tuple[int, int], Encoder] = {}
         self._shapes: dict[tuple[int, Sequence[int]], Shape] = {}
-        """The shapes, by the identity of the columns, which a shape keeps alive."""
+        """The shapes, keyed by the identity of the columns, which the shape keeps alive."""
 
     def of(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> Shape:
-        """The shape of rows of `columns`."""
+        """Return the shape for rows with these columns and formats."""
         if self.settings.meaning_version != self._version:
             self._version = self.settings.meaning_version
             self._encoders.clear()

@@ -1,4 +1,4 @@
-"""Finds the executions of one statement that a client has sent together, as drivers do for `executemany`."""
+"""Finds a batch (*series*) of executions of one statement, as drivers send for `executemany`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from shardforge.server.pgwire.extended import Template
 from shardforge.sql.session.plan_cache.prepared import Prepared
 
 MESSAGES_MAX: Final = 600
-"""A series looks at this many messages. That bounds how long a key is locked before its statement runs."""
+"""The maximum number of messages to look ahead. This bounds how long a key is locked before its statement runs."""
 
 
 class Series:
-    """The executions of a statement that follow the running one, with no other message between them."""
+    """The executions of a statement that directly follow the running one, with no other message in between."""
 
     def __init__(
         self, prepared: Prepared, templates: Mapping[bytes, Template], coming: Sequence[frontend.Message]
@@ -25,10 +25,10 @@ class Series:
         self._templates = templates
         self._coming = coming
         self.messages = 0
-        """The number of coming messages that belong to the executions that `parameters` has given."""
+        """The number of queued messages that belong to the executions that `parameters` has yielded."""
 
     def parameters(self) -> Iterator[Sequence[Any]]:
-        """Yield the parameters of each execution. Raises what its Bind will raise."""
+        """Yield the parameters of each execution. Raises the error that its Bind would raise."""
         bound: Sequence[Any] | None = None
         for count, (kind, body) in enumerate(list(islice(self._coming, MESSAGES_MAX)), 1):
             if bound is None:
@@ -43,7 +43,7 @@ class Series:
                 return
 
     def _bound(self, body: bytes) -> Sequence[Any] | None:
-        """The parameters of a Bind, if it makes the unnamed portal of the same statement."""
+        """Return the parameters of a Bind, if it binds the same statement to the unnamed portal."""
         frame, values = frontend.split_bind(body)
         template = self._templates.get(frame)
         if template is None or template.prepared is not self._prepared or template.portal:

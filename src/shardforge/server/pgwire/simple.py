@@ -1,6 +1,6 @@
-"""The simple query protocol: the statements of a text, and their implicit commit.
+"""Implements the simple query protocol: the statements of a Query message, and their implicit commit.
 
-A text that the plan cache knows goes as far as it can without a coroutine, and `finish` goes on from there.
+A query that is in the plan cache runs as far as possible without a coroutine, and `finish` continues from there.
 Source: PostgreSQL 15, chapter 55.2.2.
 """
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class _Stage(enum.Enum):
-    """What a Query needs next."""
+    """The next stage in the handling of a Query."""
 
     BEGINNING = 0
     STATEMENTS = 1
@@ -43,7 +43,7 @@ class _Stage(enum.Enum):
 
 
 class Simple:
-    """The Query messages of one connection."""
+    """Handles the Query messages of one connection."""
 
     def __init__(
         self, connection: Connection, conversation: Conversation, extended: Extended, *, replicates: bool
@@ -56,9 +56,9 @@ class Simple:
         self._replicates = replicates
         self._stage = _Stage.BEGINNING
         self._known: Prepared | None = None
-        """The text's statement, if the plan cache has it."""
+        """The query's statement, if it is in the plan cache."""
         self._unsent: Outcome | None = None
-        """Its outcome, if the rows could not be sent at once. A change must not run again."""
+        """Its outcome, if the rows could not be sent immediately. A write must not run again."""
 
     @property
     def is_begun(self) -> bool:
@@ -66,7 +66,7 @@ class Simple:
         return self._stage is not _Stage.BEGINNING
 
     def try_answer(self, body: bytes) -> bool:
-        """Whether a Query is answered without waiting. If not, it may be half done, and may be parked."""
+        """Try to answer a Query without waiting. If this returns False, it may be half done, and may be parked."""
         if len(body) > LARGE_BYTES or self._replicates or not self._extended.try_drop_unnamed():
             return False
         text = self._begin(frontend.read_query(body))
@@ -76,7 +76,7 @@ class Simple:
             return self._try_run(text)
         except Exception as error:  # noqa: BLE001
             fast_paths.failures.note(error)
-            return False  # it fails again, or takes long
+            return False  # the flow reruns it, and it fails again or runs preemptibly
 
     def _begin(self, text: str) -> str:
         session = self._session
@@ -100,13 +100,13 @@ class Simple:
         return outcome is not None and self.try_go_on(outcome)
 
     def _try_answer_empty(self) -> bool:
-        """Answer a text without a statement. Pools send one to test a connection, each time they hand it out."""
+        """Answer an empty query. Connection pools send one as a health check on every checkout."""
         self._output.add(backend.EMPTY_QUERY)
         self._stage = _Stage.COMMIT
         return self._try_end()
 
     def try_go_on(self, outcome: Outcome) -> bool:
-        """As `try_answer`, once the statement or its commit has an outcome."""
+        """Continue `try_answer` once the statement or its commit has an outcome."""
         if self._known is not None:
             self._unsent = outcome
             self._answer_with(outcome)
@@ -129,7 +129,7 @@ class Simple:
         output.complete(outcome.tag)
 
     async def finish(self, body: bytes, parked: Parked | None) -> None:
-        """Do what `try_answer` has left of a Query, which may be all."""
+        """Do the part of a Query that `try_answer` has not done, which may be all of it."""
         stage, known, outcome, text = self._stage, self._known, self._unsent, self._session.query
         self._stage, self._known, self._unsent = _Stage.BEGINNING, None, None
         if stage is _Stage.BEGINNING:
@@ -142,7 +142,7 @@ class Simple:
             await self._replication_command(text)
             return
         if known is not None and outcome is not None and self._session.has_lasting_effects:
-            self._answer_with(outcome)  # it is committed, so a cancel must find nothing that waits
+            self._answer_with(outcome)  # it is committed, so it must finish without a cancellable wait
             self._conversation.log_done(known)
         elif known is not None and outcome is not None:
             await yielding.preemptible(self._send(known, outcome))
@@ -158,7 +158,7 @@ class Simple:
         if isinstance(found, Outcome):
             self._answer_with(found)
         else:
-            self._conversation.timer.stop()  # a stream is no statement
+            self._conversation.timer.stop()  # the statement timeout does not apply to a stream
             await stream(self._connection, self._output, found)
 
     async def _script(self, text: str) -> None:
@@ -175,9 +175,9 @@ class Simple:
             self._output.add(backend.EMPTY_QUERY)
 
     async def _statement(self, prepared: Prepared, *, declined: bool) -> None:
-        """Run one statement, and send its outcome. `declined`: its fast path was tried just now."""
+        """Run one statement, and send its outcome. `declined` means that its fast path has just been tried."""
         if self._connection.cancelled:
-            raise asyncio.CancelledError  # it came amid a commit, which ended first
+            raise asyncio.CancelledError  # the cancel arrived during a commit, which finished first
         if prepared.parameter_types and not is_generic_explain(prepared):
             raise QueryError("there is no parameter $1", "42P02")
         run = partial(self._session.run, declined=declined)
@@ -196,6 +196,6 @@ class Simple:
                 self._output.row_description(outcome.columns, formats)
             await self._output.send_outcome(outcome, outcome.columns, formats)
         conversation.log_done(prepared)
-        if conversation.running:  # else nothing has waited yet, and the timer is still to be started
+        if conversation.running:  # else nothing has waited yet, and the timer has not been started
             conversation.timer.stop()
             conversation.timer.start(session.settings.statement_timeout_ms)

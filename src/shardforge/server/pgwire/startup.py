@@ -1,4 +1,4 @@
-"""The beginning of a connection: TLS, cancel requests, authentication, and the session's first parameters.
+"""Handles connection start-up: TLS, cancel requests, authentication, and the session's initial parameters.
 
 Source: PostgreSQL 15, chapters 55.2.1, 55.2.7 (cancel) and 55.2.10 (SSL).
 """
@@ -34,8 +34,8 @@ LONG_SECRET_BYTES = 32
 
 
 async def greet(connection: Connection) -> Greeting | None:
-    """Go through start-up; None when it was a cancel request. Raises DatabaseError, or Closed."""
-    # Each may be asked for once, or a client that never reads would pile up the answers.
+    """Run the start-up phase. Returns None for a cancel request. Raises DatabaseError or Closed."""
+    # Each may be requested only once. Otherwise a client that never reads could pile up responses.
     offers = {frontend.SSL_REQUEST, frontend.GSSENC_REQUEST}
     while True:
         _, body = await connection.next_message()
@@ -108,7 +108,7 @@ def _replicates(wanted: str, role: Role | None) -> bool:
 
 
 def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) -> None:
-    """NegotiateProtocolVersion for a newer minor version or `_pq_.` options."""
+    """Send NegotiateProtocolVersion if the client requests a newer minor version or `_pq_.` options."""
     options = [name for name in parameters if name.startswith("_pq_.")]
     if code <= frontend.PROTOCOL_3_2 and not options:
         return
@@ -117,7 +117,10 @@ def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) ->
 
 
 async def _ask_for_secret(connection: Connection, attempt: Attempt) -> None:
-    """A private node listens only on loopback. SCRAM would protect nothing there, and cost each test milliseconds."""
+    """Ask for the secret in cleartext.
+
+    A private node listens only on loopback, where SCRAM would protect nothing and would cost each test milliseconds.
+    """
     connection.write(backend.authentication(CLEARTEXT_PASSWORD, b""))
     given = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")
     await connection.sessions.logins.check_secret(attempt, given, connection.ticket)
@@ -147,7 +150,7 @@ def _settings_in(parameters: dict[str, str]) -> dict[str, str]:
 
 
 def _command_line(options: str) -> list[tuple[str, str]]:
-    """The `-c name=value` and `--name=value` of the `options` parameter. A backslash escapes any character."""
+    """Parse `-c name=value` and `--name=value` in the `options` parameter. A backslash escapes any character."""
     words = [re.sub(r"(?s)\\(.)", r"\1", word) for word in re.findall(r"(?sa)(?:\\.|[^\s\\])+", options)]
     found: list[tuple[str, str]] = []
     position = 0

@@ -1,6 +1,6 @@
-"""`statement_timeout` of one connection. Source: PostgreSQL 15, chapter 20.11.1.
+"""Enforces `statement_timeout` on one connection. Source: PostgreSQL 15, chapter 20.11.1.
 
-Parse, Bind, Describe and Execute of a statement share one timeout. Each statement of a simple query has its own.
+The Parse, Bind, Describe and Execute of a statement share one timeout. Each statement of a simple query has its own.
 """
 
 from __future__ import annotations
@@ -20,17 +20,19 @@ class StatementTimer:
         self._timer: asyncio.TimerHandle | None = None
         self._begun = 0.0
         self.spent = 0.0
-        """Seconds of its timeout that the statement has used for earlier messages."""
+        """The seconds of the timeout that the statement has used in earlier messages."""
 
     def start(self, milliseconds: int) -> None:
-        """Work for a statement begins, or goes on. 0: it may take as long as it likes."""
+        """Start or resume the timer for a statement. 0 means no timeout."""
         if milliseconds and self._timer is None:
             reason = QueryError("canceling statement due to statement timeout", "57014")
             self._begun = self._loop.time() - self.spent
             self._timer = self._loop.call_at(self._begun + milliseconds / 1000, self._interrupt, reason)
 
     def stop(self, *, goes_on: bool = False) -> None:
-        """The statement has ended. `goes_on`: the next message belongs to the same statement."""
+        """Stop the timer. With `goes_on`, the next message belongs to the same statement, so the time used carries
+        over.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""START_REPLICATION over a client's connection: changes go out while confirmations come in."""
+"""Implements START_REPLICATION on a client's connection: it sends changes while it receives confirmations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _TERMINATE = ord("X")
 
 
 async def stream(connection: Connection, output: Output, sender: Sender) -> None:
-    """Send until the client has had enough. An error of the sender ends the connection."""
+    """Stream changes until the client stops. An error in the sender closes the connection."""
     output.add(backend.copy_response(b"W", 0, binary=False))
     output.flush()
     sending = spawn(_send(connection, output, sender), name="replication")
@@ -52,7 +52,7 @@ async def _listen(connection: Connection, sender: Sender) -> None:
 async def _send(connection: Connection, output: Output, sender: Sender) -> None:
     try:
         await sender.run(partial(_write, output))
-    except Exception as failure:  # noqa: BLE001 - the client is told
+    except Exception as failure:  # noqa: BLE001 - reported to the client
         error = failure if isinstance(failure, DatabaseError) else internal_error(failure)
         connection.sessions.log.error(error, connection.attempt)
         connection.drop(QueryError(error.message, error.sqlstate, detail=error.detail, hint=error.hint))

@@ -1,4 +1,7 @@
-"""Charges an HTTP connection's buffers to its ticket. The connection stays in the lobby: only requests have a login."""
+"""Charges an HTTP connection's buffers to its lobby ticket.
+
+The connection never leaves the lobby, because HTTP authenticates requests and not connections.
+"""
 
 from __future__ import annotations
 
@@ -10,28 +13,28 @@ from aiohttp import web
 from shardforge.server.lobby import Ticket
 
 LINE_BYTES: Final = 512
-"""The objects that aiohttp makes of a line of a request."""
+"""The memory of the objects that aiohttp creates for one line of a request."""
 COPIES: Final = 3
-"""aiohttp keeps a header as bytes and as text, which may take two bytes a character."""
+"""aiohttp keeps a header both as bytes and as text, which may take two bytes per character."""
 
 
 class Connection(asyncio.Protocol):
-    """Stands before aiohttp's protocol, and ends a connection whose requests do not fit."""
+    """Wraps aiohttp's protocol, and closes a connection whose requests exceed the budget."""
 
     def __init__(self, handler: asyncio.Protocol, ticket: Ticket) -> None:
         self.ticket = ticket
         self._handler = handler
         self._transport: asyncio.Transport
         self._lines = self._bytes = 0
-        """What has arrived since all requests were answered."""
+        """The input received since the last time that all requests were answered."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """There is a connection."""
+        """Pass the new connection to aiohttp."""
         self._transport = cast("asyncio.Transport", transport)
         self._handler.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Let aiohttp parse what there is room for."""
+        """Pass the data to aiohttp if it fits into the budget, and otherwise close the connection."""
         self._lines += data.count(b"\n")
         self._bytes += len(data)
         if self._hold(0):
@@ -40,7 +43,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     def answer(self, request: web.Request, size: int) -> bool:
-        """A request gets an answer of `size` bytes. False: there is no room to keep that for a slow reader."""
+        """Charge for a response of `size` bytes. Returns False if there is no room to buffer it for a slow reader."""
         self._lines -= len(request.raw_headers) + 2
         if self._lines <= 0:
             self._lines = self._bytes = 0
@@ -51,24 +54,24 @@ class Connection(asyncio.Protocol):
         return self.ticket.hold(self._lines * LINE_BYTES + self._bytes * COPIES + unsent)
 
     def eof_received(self) -> bool | None:
-        """The client sends no more."""
+        """Pass the end of the input to aiohttp."""
         return self._handler.eof_received()
 
     def pause_writing(self) -> None:
-        """The client is slow to read."""
+        """Notify aiohttp that the client is reading slowly."""
         self._handler.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client has read."""
+        """Notify aiohttp that the client has caught up."""
         self._handler.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The client has gone."""
+        """Notify aiohttp that the client has disconnected."""
         self._handler.connection_lost(exc)
 
 
 def connection_of(request: web.Request) -> Connection:
-    """The connection of a request. Raises ConnectionResetError when it has ended."""
+    """Return the connection of a request. Raises ConnectionResetError if it is closed."""
     if request.transport is None or request.transport.is_closing():
         raise ConnectionResetError
     return cast("Connection", request.transport.get_protocol())

@@ -1,4 +1,4 @@
-"""The statements that the console shows, and their order. PURE."""
+"""Filters and ranks the statements that the console shows. PURE."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ _ORDERS: Final[Mapping[str, Callable[[Work], float]]] = {
 
 
 class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a visitor has chosen."""
+    """The filter, time window and order that the user has selected."""
 
     words: Annotated[str, msgspec.Meta(max_length=FILTER_CHARACTERS_MAX)] = ""
-    """Each of them stands in a statement's text, role or database, in any case. They are no patterns."""
+    """Every word must occur in a statement's text, role or database. Matching is literal and case-insensitive."""
     minutes: Annotated[int, msgspec.Meta(ge=0, le=WINDOW_MINUTES_MAX)] = 0
-    """The time window. 0 stands for all that was counted."""
+    """The time window. 0 means all recorded time."""
     order: Literal["time", "keys"] = "time"
 
 
 class Ranked(NamedTuple):
-    """A statement with its work, and its share of the time of all that ran in the window."""
+    """A statement with its work, and its share of the total time of all statements in the window."""
 
     statement: StatementMetrics
     work: Work
@@ -38,7 +38,7 @@ class Ranked(NamedTuple):
 
 
 def ranked(statements: Sequence[StatementMetrics], works: Mapping[Identity, Work], chosen: Selection) -> list[Ranked]:
-    """The first of the chosen statements. `works` has those that ran in the window."""
+    """Return the top statements that match the selection. `works` has the statements that ran in the window."""
     words, total, found = set(chosen.words.casefold().split()), 0.0, []
     for one in statements:
         yield_point()

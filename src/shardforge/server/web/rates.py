@@ -1,4 +1,7 @@
-"""Rates and latencies of a cluster over time, from the readings of its processes' counters. PURE."""
+"""Computes a cluster's rates and latencies over time from samples of its processes' counters. PURE.
+
+A sample's `moment` is the number of its sampling interval.
+"""
 
 from __future__ import annotations
 
@@ -13,17 +16,17 @@ Series = dict[str, list[float | None]]
 
 
 class Readings:
-    """The last hour's readings of other processes, kept here so that a process's past outlasts it."""
+    """The last hour's samples of other processes. They are cached here so that a process's history outlives it."""
 
     def __init__(self) -> None:
         self._by_node: dict[NodeId, list[Sample]] = {}
 
     def known_until(self, nodes: Iterable[NodeId]) -> int:
-        """The last moment up to which the readings of all these nodes are here."""
+        """Return the last interval up to which the samples of all these nodes are cached."""
         return min(map(self._last_moment, nodes), default=0)
 
     def add(self, arrived: Mapping[NodeId, Sequence[Sample]], now: int) -> None:
-        """Keep the new readings, and forget those that are an hour older than the moment `now`."""
+        """Add new samples, and drop those that are more than an hour older than the interval `now`."""
         for node, samples in arrived.items():
             last = self._last_moment(node)
             self._by_node[node] = [*self._by_node.get(node, ()), *(one for one in samples if one.moment > last)]
@@ -34,7 +37,7 @@ class Readings:
         self._by_node = {node: samples for node, samples in recent.items() if samples}
 
     def with_own(self, own: Sequence[Sample], answering: Collection[NodeId]) -> list[list[Sample]]:
-        """The readings of all processes. The newest moment is left out while one that answers has not been read."""
+        """Return the samples of all processes. The newest interval is omitted until every responding node has it."""
         last = own[-1].moment if own else 0
         if any(self._last_moment(node) == last - 1 for node in answering):
             last -= 1
@@ -45,7 +48,7 @@ class Readings:
 
 
 def series(processes: Iterable[Sequence[Sample]]) -> Series:
-    """A value for each moment at which any process was read. Times are seconds since 1970, latencies milliseconds."""
+    """Return a value for each interval that has any sample. Times are seconds since 1970, latencies milliseconds."""
     steps: dict[int, list[list[float]]] = {}
     for samples in processes:
         for before, after in each(list(pairwise(samples))):
@@ -65,7 +68,7 @@ def series(processes: Iterable[Sequence[Sample]]) -> Series:
 
 
 def quantile(buckets: Sequence[float], share: float) -> float | None:
-    """The milliseconds within which a share of the statements have ended; None if there were none."""
+    """Return the latency quantile `share` in milliseconds, or None if there were no statements."""
     left = sum(buckets) * share
     if not left:
         return None

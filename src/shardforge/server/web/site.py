@@ -1,4 +1,4 @@
-"""The routes of the HTTP port. Where the node has a certificate, the same port speaks HTTPS too."""
+"""Defines the routes of the HTTP port. If the node has a certificate, the same port also serves HTTPS."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 WATCHED_SECONDS: Final = 30.0
 SILENCE_SECONDS: Final = 10.0
 HEADER_SECONDS: Final = 75.0
-"""A connection is closed when it has sent no whole header for so long, since it began or got its last answer."""
+"""The timeout for a complete request header, counted from the start of the connection or its last response."""
 BODY_SECONDS: Final = 10.0
-"""A body has so long to arrive. What is left of it after the answer is dropped for as long again."""
+"""The timeout for a request body. After the response, any remainder is discarded for up to the same time."""
 REQUEST_BYTES_MAX: Final = 16 * 1024
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -44,17 +44,18 @@ HEADERS: Final = {
 }
 _TYPES: Final = {"js": "text/javascript", "css": "text/css", "html": "text/html", "svg": "image/svg+xml"}
 _STATUSES: Final = {"28": 401, "42501": 403, "08": 503, "53": 503, "57": 503, "XX": 500}
-"""By SQLSTATE, or by its class."""
+"""The HTTP status for each SQLSTATE or SQLSTATE class."""
 
-# Whoever sends what is no HTTP would fill the log with tracebacks.
+# Otherwise a client that sends invalid HTTP could fill the log with tracebacks.
 logging.getLogger("shardforge.http").setLevel(logging.CRITICAL)
 log = logging.getLogger("shardforge.console")
 
 
 class Site:
-    """One node's HTTP server. `metrics` renders them for an Accept header and wanted names, and may block.
+    """One node's HTTP server.
 
-    `why_not_caught_up` tells what the node's replicas lack; "": nothing.
+    `metrics` renders the metrics for an Accept header and a list of names, and may block. `why_not_caught_up` describes
+    what the node's replicas lack, or returns "" if they are caught up.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class Site:
         return Connection(self._runner.server(), ticket)
 
     async def listen(self, host: str, port: int) -> None:
-        """Accept from now on. Raises NetworkError."""
+        """Start accepting connections. Raises NetworkError."""
         if self._runner.server is None:
             await self._runner.setup()
         try:
@@ -135,7 +136,7 @@ class Site:
             ) from error
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         self._listener.close()
         await self._listener.abort()
         await self._runner.cleanup()
@@ -144,11 +145,11 @@ class Site:
 
     @property
     def is_watched(self) -> bool:
-        """Whether somebody has asked lately if this node is ready."""
+        """Whether the readiness probe has been called recently."""
         return asyncio.get_running_loop().time() - self._probed_at < WATCHED_SECONDS
 
     async def _live(self, _: web.Request) -> web.Response:
-        """That the event loop answers is all: a restart would not help a node that is cut off."""
+        """Liveness only requires a responsive event loop, because a restart would not help a partitioned node."""
         return web.Response(text="live\n")
 
     async def _ready(self, request: web.Request) -> web.Response:
@@ -159,12 +160,12 @@ class Site:
         self._probed_at = asyncio.get_running_loop().time()
         if self._sessions.ready:
             return web.Response(text="ready\n")
-        why = "stops" if self._sessions.stopping else "reaches no majority of its cluster"
+        why = "is stopping" if self._sessions.stopping else "cannot reach a majority of its cluster"
         known = self._sessions.refusal() or self._sessions.sickness()
         return web.Response(status=503, text=f"not ready: {known or f'this node {why}'}\n")
 
     async def _safe(self, _: web.Request) -> web.Response:
-        """Ready, and the cluster can count on this node's replicas."""
+        """Succeed if the node is ready and its replicas are caught up."""
         response = self._readiness()
         if self._sessions.ready and (lack := self._why_not_caught_up()):
             return web.Response(status=503, text=f"not ready: {lack}\n")
@@ -183,7 +184,7 @@ class Site:
 
     async def _front(self, request: web.Request) -> web.Response:
         if "text/html" not in request.headers.get("Accept", ""):
-            return await self._scrape(request)  # scrapers may have been given no path
+            return await self._scrape(request)  # a scraper may be configured without a path
         if self._sessions.config.security.tls_required and not request.secure:
             raise web.HTTPFound(request.url.with_scheme("https"))
         return self._file("index.html")
@@ -247,7 +248,7 @@ class Site:
 
 @web.middleware
 async def _charged(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Charge the connection for its answer instead of its request."""
+    """Charge the connection for the response instead of the request."""
     connection, size = connection_of(request), 0
     connection.ticket.advance()
     try:
@@ -258,13 +259,13 @@ async def _charged(request: web.Request, handler: Handler) -> web.StreamResponse
     finally:
         fits = connection.answer(request, size)
     if not fits:
-        raise web.HTTPServiceUnavailable(text="too many connections wait for a login\n")
+        raise web.HTTPServiceUnavailable(text="too many connections are waiting to log in\n")
     return response
 
 
 @web.middleware
 async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse what another site has sent, and give errors as JSON."""
+    """Refuse cross-site requests, and return errors as JSON."""
     try:
         sender = request.headers.get("Origin")
         if sender is not None and request.path.startswith("/api/") and urlsplit(sender).netloc != request.host:
@@ -275,10 +276,10 @@ async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse
         response = _json({"error": error.message, "hint": error.hint, "sqlstate": error.sqlstate}, status)
     except web.HTTPException, ConnectionError:
         raise
-    except ValueError:  # of an address in a header
+    except ValueError:  # a malformed address in a header
         raise web.HTTPBadRequest from None
     except Exception:
-        log.exception("a request ended on an internal error")
+        log.exception("a request failed with an internal error")
         response = _json({"error": "internal error; see system.log", "hint": "", "sqlstate": "XX000"}, 500)
     response.headers.update(HEADERS)
     return response
@@ -289,7 +290,10 @@ def _json(value: Any, status: int = 200) -> web.Response:
 
 
 async def _body[T](request: web.Request, kind: type[T]) -> T:
-    """Only JSON is taken, which no form can send. A number may come as text: JavaScript's have 53 bits."""
+    """Decode a JSON body. Other types are refused, because an HTML form could send them.
+
+    A number may be sent as a string, because JavaScript's numbers have only 53 bits.
+    """
     if request.content_type != "application/json":
         raise QueryError("a request must be JSON", "22023")
     try:

@@ -1,4 +1,4 @@
-"""What the console shows and does, as far as a visitor's role may see and do it in SQL."""
+"""Implements the console's views and actions, limited to what the user's role may see and do in SQL."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ TEXT_SHOWN: Final = 4000
 WORK_SECONDS_MAX: Final = 15.0
 _NO_EXAMPLE: Final = (
     "There is no plan: this kind of statement has none, it uses a temporary table, its text was too long to keep,"
-    " or it ran at a node that cannot be asked now."
+    " or it ran on a node that is currently unreachable."
 )
 _RESERVED: Final = ("program", "caches")
-"""These users of memory report their allowances, whatever they hold."""
+"""These memory consumers report their allowance, regardless of their actual usage."""
 _SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
 
 
 class Signal(msgspec.Struct, frozen=True):
-    """A wish to cancel the statement that a session began at some time, or to end the session."""
+    """A request to cancel the statement that a session started at `began`, or to terminate the session."""
 
     pid: int
     began: int
@@ -56,14 +56,14 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class Members(NamedTuple):
-    """The cluster's nodes, as the one that serves the console knows them."""
+    """The cluster's nodes, as known to the node that serves the console."""
 
     own: NodeId
     others: Collection[NodeId]
 
 
 class Views:
-    """The answers to the console's requests."""
+    """Handles the console's requests."""
 
     def __init__(self, sessions: Sessions, cluster: Cluster, members: Callable[[], Members]) -> None:
         self._sessions = sessions
@@ -72,7 +72,7 @@ class Views:
         self._readings = Readings()
 
     async def with_missing[T](self, visitor: Visitor, view: Awaitable[T]) -> tuple[T, list[NodeId]]:
-        """A view that asks all processes, and the nodes whose part it may lack."""
+        """Await a view that queries all processes, and return it with the nodes whose data it may lack."""
         membership = visitor.instance.membership
         if membership is None:
             return await view, sorted(self._members().others)
@@ -82,7 +82,7 @@ class Views:
         return found, sorted(set(self._members().others) - answered)
 
     async def overview(self, visitor: Visitor) -> Json:
-        """The status document, with the events and the memory of the process that answers."""
+        """Return the status document, with the events and the memory usage of the serving process."""
         status = (without_row_keys if visitor.role.superuser else for_anybody)(await self._cluster.status())
         budget = visitor.instance.budget
         used = budget.usage()
@@ -92,14 +92,14 @@ class Views:
         return status | here | {"user": visitor.role.name}
 
     async def rates(self, visitor: Visitor) -> Json:
-        """The last hour, and the time of this process's first reading."""
+        """Return the rates of the last hour, and the time of this process's first sample."""
         answering = await self.collect_readings(visitor.instance)
         own = list(visitor.instance.telemetry.samples)
         found = await run_preemptible(series, self._readings.with_own(own, answering))
         return {**found, "own_since": own[0].moment * SAMPLE_SECONDS if own else None}
 
     async def collect_readings(self, instance: Instance) -> Collection[NodeId]:
-        """Fetch the new readings of the other processes, and return the nodes that have answered."""
+        """Fetch new samples from the other processes, and return the nodes that responded."""
         living = () if instance.membership is None else instance.membership.roster.values()
         after = self._readings.known_until(set(living).intersection(self._members().others))
         arrived = await samples_of_others(instance, after)
@@ -107,7 +107,7 @@ class Views:
         return arrived.keys()
 
     async def statements(self, visitor: Visitor, chosen: Selection) -> list[Json]:
-        """The costliest of the chosen statements."""
+        """Return the most expensive statements that match the selection."""
         statements = Statements(visitor.instance)
         counted, works, misses = await asyncio.gather(
             self._as(visitor, _watched_statements), statements.work(chosen.minutes), statements.misses()
@@ -129,19 +129,19 @@ class Views:
         ]
 
     async def plan(self, visitor: Visitor, which: Identity) -> Json:
-        """The plan that a run of a statement would get now, and the indexes that would help it. Nothing is run.
+        """Return the plan that a statement would get now, and the indexes that would help it. Nothing is executed.
 
-        The plan has no constants. An error's message or an index on a key of JSON may have one, so these are only for
-        superusers and the statement's role.
+        The plan contains no constants. An error message or an index on a JSON key may contain one, so those are shown
+        only to superusers and to the statement's role.
         """
         watched = await self._as(visitor, _watched_statements)
         role = visitor.instance.catalog.role_named(which.user)
         if role is None or all(one.identity != which for one in watched.statements):
-            raise QueryError("this statement is not counted any more", "42704")
+            raise QueryError("this statement is no longer tracked", "42704")
         example = await Statements(visitor.instance).example(which)
         if example is None:
             return {"plan": [_NO_EXAMPLE], "indexes": []}
-        # As its own role, because its rights and policies decide the plan.
+        # Plan as the statement's own role, because its privileges and policies affect the plan.
         settings = {
             **example.settings,
             "session_authorization": role.name,
@@ -156,11 +156,11 @@ class Views:
         return {"plan": lines, "indexes": sorted(hints)}
 
     async def sessions(self, visitor: Visitor) -> list[Json]:
-        """The sessions of the cluster, and whom they wait for."""
+        """Return the sessions of the cluster, and the sessions that each one waits for."""
         return await self._as(visitor, _sessions)
 
     async def signal(self, visitor: Visitor, signal: Signal) -> Json:
-        """Cancel a statement, or end a session, unless it has begun another statement since the visitor looked."""
+        """Cancel a statement or terminate a session, unless it has started another statement since the user saw it."""
 
         async def send(session: Session) -> Json:
             seen = await session.backends.identify(signal.pid) if 0 < signal.pid < 2**31 else None
@@ -173,12 +173,12 @@ class Views:
         return await self._as(visitor, send)
 
     async def backups(self, visitor: Visitor) -> list[Json]:
-        """The last backups to each place, as far as the cluster keeps what the next one needs."""
+        """Return the last backups to each destination for which the cluster still has protected timestamps."""
         store = visitor.instance.store
         if not visitor.role.superuser:
             raise QueryError("only superusers see backups", "42501")
         if not isinstance(store, Store):
-            raise QueryError("this node reaches no majority", "57P03")
+            raise QueryError("this node cannot reach a majority", "57P03")
         return [one._asdict() for one in backups_in(await store.protected_timestamps.rows(), store.oracle.timeline)]
 
     async def _as[T](self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
@@ -229,14 +229,14 @@ async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[s
 
 
 def _age(timestamp: int, now_us: int) -> float:
-    """The seconds since a timestamp of SQL."""
+    """Return the seconds since an SQL timestamp."""
     return max(0.0, (now_us - UNIX_EPOCH_TO_2000_US - timestamp) / 1e6)
 
 
 async def _sessions(session: Session) -> list[Json]:
     now_us, found = session.instance.clock.wall_us(), []
     for one in list(session.virtual_context().activity()):
-        if one.pid == session.process_id or one.query_start is None:  # the role may not watch it
+        if one.pid == session.process_id or one.query_start is None:  # the role may not see it
             continue
         found.append(
             {

@@ -1,4 +1,4 @@
-"""The logins of the console. A token stands for a role as long as that role could log in again in the same way."""
+"""Manages the console's logins. A token is valid only while its role could still log in the same way."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Credentials(msgspec.Struct, frozen=True):
 
 
 class Visitor(NamedTuple):
-    """Whoever has sent a request with a valid token."""
+    """The sender of a request with a valid token."""
 
     attempt: Attempt
     role: Role
@@ -46,12 +46,12 @@ class _Login(NamedTuple):
     role_id: int
     attempt: Attempt
     proved: tuple[Verifier, ...]
-    """The role's passwords, of which one was given. Empty: the rules asked for none."""
+    """The role's verifiers, one of which the password matched. Empty if the rules required no password."""
     ends_ns: int
 
 
 class Visitors:
-    """The tokens that one node has given."""
+    """The tokens that one node has issued."""
 
     def __init__(self, sessions: Sessions, blocking: Blocking) -> None:
         self._sessions = sessions
@@ -59,7 +59,7 @@ class Visitors:
         self._logins: dict[str, _Login] = {}
 
     async def log_in(self, origin: Origin, given: Credentials, site: str, ticket: Ticket) -> str:
-        """A new token. `site`: the name by which the browser knows this node. Raises DatabaseError."""
+        """Log in and return a new token. `site` is the host name that the browser used. Raises DatabaseError."""
         user, in_name = split_user(given.user)
         sessions, attempt = self._sessions, Attempt(origin, user, given.database)
         check_tls(sessions.config.security, origin, _TLS_HINT)
@@ -71,7 +71,7 @@ class Visitors:
         if await sessions.logins.needs_password(instance, attempt):
             proved = await sessions.logins.verifiers(instance, role)
         elif not origin.tls and not _is_literal(site):
-            # Another site can point its own name at this address, and would then be of the same origin.
+            # DNS rebinding: another site can point its own name at this address, and would then have the same origin.
             raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
         try:
             session = sessions.begin(instance, role, attempt, {})  # the database may refuse the role
@@ -89,13 +89,13 @@ class Visitors:
         return token
 
     def log_out(self, token: str) -> None:
-        """Forget a token."""
+        """Revoke a token."""
         self._logins.pop(token, None)
 
     async def known(self, token: str, origin: Origin, *, for_status: bool = False) -> Visitor:
-        """The owner of a token. Raises 28000, and 57P03 while this node serves nothing.
+        """Return the owner of a token. Raises 28000, or 57P03 while this node is not serving.
 
-        `for_status`: the roles that this node last knew will do, as they do for `cluster status`.
+        With `for_status`, the last known roles are sufficient, as they are for `cluster status`.
         """
         sessions, login = self._sessions, self._logins.get(token)
         check_tls(sessions.config.security, origin, _TLS_HINT)
