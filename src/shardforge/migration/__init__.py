@@ -1,20 +1,23 @@
-"""`shardforge migrate`: moves a live PostgreSQL database in by a subscription, and opens the way back.
+"""Implements `shardforge migrate`, which migrates a live PostgreSQL database by logical replication.
 
     trial           --check
-    move            the definitions, the first copy, and the comparison while writes go on
-    switch          --finish
-    way_back        --reverse and --back
+    move            copies the schema and the rows, and compares both sides while the source accepts writes
+    switch          --finish, the cutover
+    way_back        --reverse and --back, the rollback
     rehearsal       --rehearse
 
-    servers         connections to both sides that outlast a restart
-    sides           the two databases, and what is done alike in both directions
-    tables          their tables and keys; `selection` leaves some out, and `rows` reads and replaces their rows
-    findings        how the user is told what would not work; `obstacles` asks the source for that
-    schema          the objects that pg_dump describes, with `roles` and the `database` itself
-    drift           the later changes of those objects that only one side has
-    large_objects   their copy and comparison, in both directions
-    progress        waiting for the subscription
-    comparison      proves both sides equal, by `source_changes` and the `workspace` in the cluster
+    servers         connections to both sides that survive a server restart
+    sides           the pair of databases, and the operations shared by cutover and rollback
+    tables          their tables and keys; `selection` excludes some, and `rows` hashes and copies their rows
+    findings        reports problems to the user; `obstacles` checks both servers for them
+    schema          recreates the objects that pg_dump describes, along with `roles` and the `database` itself
+    drift           detects later changes to those objects that were made on only one side
+    large_objects   copies and compares large objects, in either direction
+    progress        waits for the subscription
+    comparison      verifies that both sides are equal, using `source_changes` and the `workspace` on the cluster
 
-It is a client of both servers, and keeps its state in them: each step asks them what is done already.
+The command is a client of both servers and stores its state in them. Each step queries them to find out what is already
+done.
+
+In identifiers, "move" means the migration, "there" the PostgreSQL source, and "here" the ShardForge cluster.
 """

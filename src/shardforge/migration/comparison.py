@@ -1,10 +1,12 @@
-"""Proves that both sides have the same rows, while the source is written to.
+"""Verifies that both sides have the same rows while the source is still accepting writes.
 
-A round takes a snapshot of the source, waits until the cluster has all of it, and takes a snapshot there. The cluster
-is then ahead by the first few of the *later* transactions. A table with a key is compared without the rows that those
-change; the next round has them. The digests of a table without a key must differ by what the first few add.
+The comparison runs in rounds. A round takes a snapshot on the source, waits until the cluster has applied everything in
+it, and takes a snapshot on the cluster. The cluster's snapshot may therefore include a prefix of the *later*
+transactions, which committed on the source after its snapshot. For a table with a key, the rows changed by later
+transactions are excluded and left to the next round. For a table without a key, the two digests must differ by exactly
+what some prefix of the later transactions adds.
 
-A table that was equal in the last round is not read again. Only its changes since then are compared.
+A table that was equal in the previous round is not read again. Only its changes since that round are compared.
 """
 
 from __future__ import annotations
@@ -40,7 +42,10 @@ _BEING_WRITTEN: Final = """relkind = 'r' AND c.oid IN (
 
 
 class Comparison:
-    """The rounds of one command. Without its slot, each reads all rows, and needs a source at rest."""
+    """Runs the comparison rounds of one command.
+
+    Without the comparison's replication slot, every round reads all rows and the source must not be written to.
+    """
 
     def __init__(self, sides: Sides, progress: Progress) -> None:
         self.proofs: dict[str, Proof] = {}
@@ -50,7 +55,10 @@ class Comparison:
         self._snapshot = ""
 
     def create_slot(self) -> None:
-        """Keep the source's changes from now on. Raises: 58P01 without the plug-in, 53400 without a free slot."""
+        """Create the slot that retains the source's changes from now on.
+
+        Raises: 58P01 if the output plugin is missing, 53400 if no slot is free.
+        """
         source = self._sides.source
         workspace.store_proofs(self._sides.target.connection, "", {})
         source.drop_slot(self._slot)
@@ -58,19 +66,19 @@ class Comparison:
         self.has_slot = True
 
     def run(self, tables: Mapping[str, Table], *, at_rest: bool = False) -> Differences:
-        """One round. Raises: 55000 if the source should be `at_rest`, and is not."""
+        """Run one round, retrying on transient errors. Raises: 55000 if `at_rest` is set and the source has writes."""
         for attempt in range(1, ATTEMPTS_MAX):
             try:
                 return self._round(tables, at_rest=at_rest)
             except psycopg.Error as error:
                 if not is_passing(error.sqlstate):
                     raise
-                self._sides.say(f"The comparison begins again: {reason_of(error)}.")
+                self._sides.say(f"Retrying the comparison: {reason_of(error)}.")
                 time.sleep(attempt)
         return self._round(tables, at_rest=at_rest)
 
     def check_rest(self, tables: Mapping[str, Table]) -> None:
-        """Raises: 55000 if the source has changed a table since the last round, or is about to."""
+        """Raise 55000 if the source has changed a table since the last round, or has uncommitted writes to one."""
         _refuse_writes([name for name in relations_of(self._sides.source, _BEING_WRITTEN) if name in tables])
         self._progress.flush()
         _refuse_writes(list(self._changes(tables, self._snapshot).later))
@@ -85,7 +93,7 @@ class Comparison:
         source, target, copies = self._sides.source, self._sides.target, self._sides.here
         if self.has_slot:
             workspace.watch(target, tables)
-        # A renamed label changes rows without a trace in the log.
+        # Renaming an enum label changes the text of rows without logging a row change.
         labels = dict(target.rows(_LABELS))
         trusts = self.has_slot and all(labels.get(name, own) == own for name, own in source.rows(_LABELS))
         with source.connect() as there, target.connect() as here:
@@ -121,13 +129,19 @@ class Comparison:
 
 
 class _Pair:
-    """A table in both snapshots. Each comparison returns `Proof.ahead`, or None if it cannot prove them equal."""
+    """Compares one table across the two snapshots.
+
+    Each method returns the value for `Proof.ahead`, or None if it cannot prove that the two sides are equal.
+    """
 
     def __init__(self, there: Connection, here: Connection, table: Table, later: TableChanges) -> None:
         self._connections, self._table, self._later = (there, here), table, later
 
     def by_changes(self, seen: TableChanges, growth: int) -> int | None:
-        """Compare what has changed since a proof. `growth`: how far the digest here is from the source's of then."""
+        """Compare only the changes made since the table was last proved equal.
+
+        `growth` is the cluster's current digest minus the source's digest at the time of that proof.
+        """
         if seen.unknown:
             return None
         if self._table.key is None:
@@ -135,7 +149,7 @@ class _Pair:
         return None if self._surplus(seen.keys - self._later.keys) else 0
 
     def by_digests(self, surplus: int) -> int | None:
-        """Explain by the later transactions why the digest here is so much greater."""
+        """Check that the later transactions account for `surplus`, the cluster's digest minus the source's."""
         if self._table.key is None:
             return surplus if surplus in accumulate(self._later.growth.values(), initial=0) else None
         return 0 if surplus == self._surplus(self._later.keys) else None
@@ -152,5 +166,5 @@ def _definitions(there: Table, here: Table) -> str:
 
 def _refuse_writes(tables: list[str]) -> None:
     if tables:
-        hint = "Stop all that writes to the source, end its open transactions, and run --finish again."
-        raise QueryError(f"the source still writes to {listed(tables)}", "55000", hint=hint)
+        hint = "Stop all writes to the source, end its open transactions, and run --finish again."
+        raise QueryError(f"the source is still writing to {listed(tables)}", "55000", hint=hint)

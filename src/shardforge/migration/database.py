@@ -1,4 +1,4 @@
-"""The source's database itself: its locale, its version, its rights, and the defaults of its sessions."""
+"""Migrates database-level properties: the locale, the reported version, privileges and default settings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _HAS_CITEXT: Final = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'c
 _OF_LIBC: Final = f"""SELECT datcollate::text {_OWN} AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c'
     UNION SELECT collcollate::text FROM pg_collation
     WHERE collprovider = 'c' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"""
-"""The C library's locales by which the database or one of its objects orders texts."""
+"""The libc locales that the database or any of its objects uses for collation."""
 _UNMARKED_EXTENSIONS: Final = "SELECT extname, extversion FROM pg_extension WHERE coalesce(extconfig, '{}') = '{}'"
 _OF_SERVER: Final = """
     timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
@@ -34,11 +34,11 @@ _OF_SERVER: Final = """
     default_text_search_config search_path standard_conforming_strings backslash_quote array_nulls transform_null_equals
     xmlbinary xmloption default_transaction_isolation default_transaction_deferrable statement_timeout lock_timeout
     idle_in_transaction_session_timeout idle_session_timeout transaction_timeout createrole_self_grant""".split()
-"""The settings of a server that an application would notice."""
+"""The server settings that affect an application."""
 _UNLISTED: Final = {"transaction_timeout": "0", "createrole_self_grant": ""}
-"""The defaults of those that a database does not list while it reports 15."""
+"""Defaults for the settings that pg_settings omits while a database reports version 15."""
 _HIDING: Final = ("user", "database user", "client")
-"""With these origins, a session does not see the server's value."""
+"""The values of pg_settings.source that override the server's value, so that the session cannot see it."""
 
 
 def exists(cluster: Server, name: str) -> bool:
@@ -47,15 +47,18 @@ def exists(cluster: Server, name: str) -> bool:
 
 
 def connect(cluster: Server, name: str) -> Server:
-    """Another database of the same server."""
+    """Connect to another database on the same server."""
     return Server(cluster.side, make_conninfo(cluster.dsn, dbname=name))
 
 
 def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
-    """Make a database with the source's locale, or return why not. `anyhow`: then make it with the default."""
+    """Create a database with the source's locale, or return the reason why that failed.
+
+    With `anyhow`, a failure also falls back to creating it with the default locale.
+    """
     statement, locale = f"CREATE DATABASE {quote_identifier(name)}", _locale(source)
     if source.value(_HAS_CITEXT):
-        # A database with ASCII's letters refuses citext. `notes` reports the other locale.
+        # A database with ASCII-only character classification rejects citext. `notes` reports the changed locale.
         locale = re.sub(r"(LC_CTYPE|BUILTIN_LOCALE) '(C|POSIX)'", r"\1 'C.UTF-8'", locale)
     try:
         cluster.rows(f"{statement} TEMPLATE template0 {locale}")
@@ -69,7 +72,7 @@ def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[
 
 
 def _locale(server: Server) -> str:
-    """The options of CREATE DATABASE. The columns of pg_database differ between the versions."""
+    """Return the locale options for CREATE DATABASE. The columns of pg_database vary by PostgreSQL version."""
     own = server.value(f"SELECT to_json(d) {_OWN}")
     provider = {"i": "icu", "b": "builtin"}.get(own.get("datlocprovider"))
     options = {f"LC_{name}".upper(): own[f"dat{name}"] for name in ("collate", "ctype")}
@@ -94,47 +97,50 @@ def _has_ascii_letters(locale: str) -> bool:
 
 
 def changes_comparisons(there: str, here: str, *, has_citext: bool) -> bool:
-    """Whether stored texts may compare differently under two unequal locales."""
+    """Whether stored strings can compare differently under two different locales."""
     has_other_letters = _has_ascii_letters(there) != _has_ascii_letters(here)
     return not (_in_byte_order(there) and _in_byte_order(here)) or (has_citext and has_other_letters)
 
 
 def notes(source: Server, target: Server) -> Iterator[Finding]:
-    """How the database here will differ."""
+    """Report how the database on the cluster will differ from the source."""
     if (there := _locale(source)) != (here := _locale(target)):
         loss = "locale" if changes_comparisons(there, here, has_citext=source.value(_HAS_CITEXT)) else ""
-        yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False, loss=loss)
+        yield Finding("the target database", f"it has {here}, but the source has {there}", blocks=False, loss=loss)
     for (name,) in sorted(source.rows(_OF_LIBC)):
         if (libc_order(name) or "").startswith(FOR_LIBC):
-            why = "it has ICU's order here, so some texts compare otherwise than by the C library"
+            why = "the cluster uses ICU's sort order, so some strings compare differently than with libc"
             yield Finding(f"locale {name}", why, blocks=False, loss="locale")
     if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
-        why = (
-            f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
-        )
-        yield Finding("the database here", why, blocks=False)
+        why = f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL behave as in that version"
+        yield Finding("the target database", why, blocks=False)
     if _own_defaults(source).get("default_transaction_read_only", "off") != "off":
         remedy = f"ALTER DATABASE {_name(target)} RESET default_transaction_read_only"
-        yield Finding("default_transaction_read_only", "it moves with the database", remedy, blocks=False, where="Here")
+        yield Finding(
+            "default_transaction_read_only", "it is migrated too", remedy, blocks=False, where="On the cluster"
+        )
     for name, value in _server_values(source).items():
         if value is None:
-            why = "the source's user has its own value, which hides the server's: set that here by ALTER DATABASE"
+            why = "the source user's own value hides the server's value. Set it on the cluster with ALTER DATABASE"
             yield Finding(f"setting {name}", why, blocks=False, loss="settings")
     yield from _other_extension_versions(source, target)
 
 
 def _other_extension_versions(source: Server, target: Server) -> Iterator[Finding]:
-    """The extensions from files that get their default version. One with marked tables does not move at all then."""
+    """Report the file-based extensions that will be installed at their default version instead of the source's.
+
+    Extensions with tables marked for dumping are not included, because they cannot be migrated to another version.
+    """
     available = target.rows("SELECT name, version FROM pg_available_extension_versions")
     defaults = dict(target.rows("SELECT name, default_version FROM pg_available_extensions"))
     for name, version in source.rows(_UNMARKED_EXTENSIONS):
         if name in defaults and name not in pgdata.extensions() and (name, version) not in available:
-            why = f"it gets version {defaults[name]}, because the files of version {version} are missing here"
+            why = f"version {defaults[name]} is used, because the cluster lacks the files for version {version}"
             yield Finding(f"extension {name}", why, blocks=False, loss="extension-versions")
 
 
 def server_settings(source: Server, target: Server) -> list[Definition]:
-    """The source's version, and what its server sets otherwise than the cluster, as settings of the database."""
+    """Return database settings for the source's version and for server settings that differ from the cluster's."""
     wanted = {_VERSION: str(max(source.version, OLDEST_TOLD)), **_server_values(source)}
     present, chosen = {_VERSION: str(target.version), **_UNLISTED, **_server_values(target)}, _own_defaults(target)
     return [
@@ -145,7 +151,7 @@ def server_settings(source: Server, target: Server) -> list[Definition]:
 
 
 def _server_values(server: Server) -> dict[str, str | None]:
-    """What sessions of the database begin with, unless their role says otherwise. None: it cannot be seen."""
+    """Return the initial settings of a session, ignoring role defaults. A value that is not visible is None."""
     query = "SELECT lower(name), current_setting(name), source FROM pg_settings WHERE lower(name) = ANY (%s)"
     with server.connect_plainly() as plain:
         rows = plain.execute(query, [_OF_SERVER]).fetchall()
@@ -166,18 +172,21 @@ def _own_defaults(server: Server) -> dict[str, str]:
 
 
 def described_settings(server: Server) -> Iterator[tuple[str, str, str]]:
-    """Each setting's holder, its words and its value. Of two for one role, the later one counts."""
+    """Yield (role or database, description, value) for each setting. If a role has two values, the later wins."""
     for _, role, _, setting in server.rows(_SETTINGS):
         name, _, value = setting.partition("=")
-        if name != "default_transaction_read_only":  # that is how the source's writes are stopped
+        if name != "default_transaction_read_only":  # users set this to stop writes to the source
             yield role or "the database", f"setting {name.lower()} of", value
-    for name, effective in _server_values(server).items():  # the database has those of its server too
+    for name, effective in _server_values(server).items():  # the database also inherits the server's settings
         if effective is not None:
             yield "the database", f"setting {name} of", effective
 
 
 def own_settings(source: Server, target: Server, known: set[str]) -> Iterator[Definition]:
-    """The settings of the database and of roles. Those of superusers are often a provider's, and may stay behind."""
+    """Yield the settings of the database and its roles.
+
+    A superuser's settings often belong to the hosting provider, so failing to apply them does not block the migration.
+    """
     for in_database, role, superuser, setting in source.rows(_SETTINGS):
         name, _, value = setting.partition("=")
         whose = f"DATABASE {_name(target)}"
@@ -195,7 +204,7 @@ def _setting(whose: str, name: str, value: str) -> str:
 
 
 def rights(source: Server, target: Server) -> Iterator[Definition]:
-    """The owner, the rights and the limit of connections, which pg_dump leaves out."""
+    """Yield the database's owner, privileges and connection limit, which pg_dump omits."""
     [(owner, has_grants)] = source.rows(f"SELECT pg_get_userbyid(datdba), datacl IS NOT NULL {_OWN}")
     database = f"DATABASE {_name(target)}"
     statements = [f"ALTER {database} OWNER TO {quote_identifier(owner)}"]
@@ -205,12 +214,12 @@ def rights(source: Server, target: Server) -> Iterator[Definition]:
     for public, grantee, right, passes in source.rows(grants):
         to = "PUBLIC" if public else quote_identifier(grantee)
         statements.append(f"GRANT {right} ON {database} TO {to}{' WITH GRANT OPTION' * passes}")
-    yield Definition("the rights on the database", "; ".join(statements))
+    yield Definition("the privileges on the database", "; ".join(statements))
     if (limit := source.value(f"SELECT datconnlimit {_OWN}")) >= 0:
         yield Definition("the database's CONNECTION LIMIT", f"ALTER {database} CONNECTION LIMIT {limit}", needed=False)
-    # Up to PostgreSQL 14 this is the default, which the pg_dump of those versions does not write.
+    # This grant is the default up to PostgreSQL 14, so pg_dump of those versions does not emit it.
     if source.value("SELECT has_schema_privilege('public', oid, 'CREATE') FROM pg_namespace WHERE nspname = 'public'"):
-        yield Definition("the rights on schema public", "GRANT CREATE ON SCHEMA public TO PUBLIC")
+        yield Definition("the privileges on schema public", "GRANT CREATE ON SCHEMA public TO PUBLIC")
 
 
 def _name(server: Server) -> str:

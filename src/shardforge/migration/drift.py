@@ -1,7 +1,7 @@
-"""Finds the changes of definitions, comments, roles and settings that only one side has. No subscription carries them.
+"""Detects changes to definitions, comments, roles and settings that were made on only one side.
 
-The two servers may print one definition differently. So only those are compared that the source has changed since the
-move began, and the way back compares only names.
+Logical replication does not carry these changes. The two servers can print the same definition differently, so only the
+definitions that changed on the source since the migration began are compared. A rollback compares only names.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _PARTS: Final = (
      " pg_get_expr(polqual, c.oid), pg_get_expr(polwithcheck, c.oid))",
      f"pg_policy {_OF_TABLE('polrelid')} WHERE true"),
 )  # fmt: skip
-"""The words for a part of a relation, its definition, and where it is listed."""
+"""For each part of a relation, the SQL for its description, its definition, and the FROM clause that lists it."""
 _BY_NAME: Final = (
     ("extension", "pg_extension", "ext"),
     ("collation", "pg_collation", "coll"),
@@ -52,12 +52,15 @@ _BY_NAME: Final = (
     ("text search configuration", "pg_ts_config", "cfg"),
     ("text search dictionary", "pg_ts_dict", "dict"),
 )
-"""The objects of which only names are compared, each with its catalog and the prefix of that one's columns."""
+"""The kinds of object that are compared by name only, each with its catalog and that catalog's column prefix."""
 
 
 def _is_no_member(catalog: str) -> str:
-    """A condition on the object `c`. Each server has its own files for an extension."""
-    kinds = "'e'" if catalog == "pg_class" else "'e', 'i'"  # constructors and casts come with their range types
+    """Return a condition that excludes the object `c` if it belongs to an extension.
+
+    Each server installs an extension from its own files.
+    """
+    kinds = "'e'" if catalog == "pg_class" else "'e', 'i'"  # constructors and casts belong to their range type
     return f"c.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype IN ({kinds}) AND classid = '{catalog}'::regclass)"
 
 
@@ -74,7 +77,7 @@ _QUERIES: Final = (
     f"""SELECT pronamespace, proname, 'routine of (' || oidvectortypes(proargtypes) || ')',
             concat(pg_get_userbyid(proowner), proacl, CASE WHEN prokind <> 'a' THEN pg_get_functiondef(c.oid) END)
         FROM pg_proc c WHERE {_of_users("pronamespace", "pg_proc")}""",
-    # The cluster gets a domain's NOT VALID checks only when the move ends.
+    # A domain's NOT VALID checks are added on the cluster only at the cutover.
     f"""SELECT typnamespace, typname, 'type', concat(typnotnull, typdefault,
                 (SELECT array_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = c.oid),
                 (SELECT array_agg(pg_get_constraintdef(k.oid) ORDER BY conname) FROM pg_constraint k
@@ -109,7 +112,7 @@ _OF_DATABASE: Final = (
             concat(evtevent, evtfoid::regproc, evtenabled, evttags)
         FROM pg_event_trigger c WHERE {_is_no_member("pg_event_trigger")}""",
 )
-"""Like `_QUERIES`, for what may lie in no schema."""
+"""Like `_QUERIES`, for objects that do not have to belong to a schema."""
 
 _COMMENTED: Final = (
     ("pg_class", "c.relnamespace, c.relname",
@@ -120,7 +123,7 @@ _COMMENTED: Final = (
     ("pg_constraint", "c.connamespace, (SELECT relname FROM pg_class WHERE oid = conrelid)",
      "' constraint ' || conname || ' of'"),
 )  # fmt: skip
-"""The catalogs whose comments applications read, each with an object's name and the words for its part."""
+"""The catalogs whose comments applications read, each with SQL for the object's name and the part's description."""
 _COMMENTS: Final = tuple(
     f"""SELECT {name}, concat('comment on', {what}), description
         FROM pg_description JOIN {catalog} c ON c.oid = objoid AND classoid = '{catalog}'::regclass
@@ -129,7 +132,7 @@ _COMMENTS: Final = tuple(
 )
 
 _Digests = dict[str, dict[str, str]]
-"""A digest of each definition, by the name of its object and the words for its part."""
+"""A digest of each definition, keyed by object name and then by the description of the part."""
 
 
 def _described(queries: Iterable[str], server: Server) -> Iterator[tuple[str, str, str]]:
@@ -146,7 +149,7 @@ _READERS: Final[dict[str, Callable[[Server], Iterator[tuple[str, str, str]]]]] =
     "roles": roles.described,
     "settings": database.described_settings,
 }
-"""What is compared, by its kind of loss."""
+"""The function that lists the items to compare, for each kind of loss."""
 
 
 def _digests(server: Server, kind: str) -> _Digests:
@@ -157,43 +160,46 @@ def _digests(server: Server, kind: str) -> _Digests:
 
 
 def digests_of(server: Server) -> dict[str, _Digests]:
-    """The definitions, comments, roles and settings that a server has now."""
+    """Return digests of a server's current definitions, comments, roles and settings."""
     return {kind: _digests(server, kind) for kind in _READERS}
 
 
 def note_beginning(connection: Connection, digests: dict[str, _Digests]) -> None:
-    """Store the source's definitions as the move has copied them."""
+    """Store the digests of the source's definitions as of the start of the migration."""
     connection.execute(f"INSERT INTO {MOVE}.defined VALUES (%s)", [json.dumps(digests)])
 
 
 def report_changes(sides: Sides) -> None:
-    """Report what the source has created, altered or dropped since the move began, unless the cluster has too."""
-    stored = sides.target.value(f"SELECT digests FROM {MOVE}.defined")  # earlier releases stored none
+    """Report objects created, altered or dropped on the source during the migration, unless the cluster matches."""
+    stored = sides.target.value(f"SELECT digests FROM {MOVE}.defined")  # earlier releases did not store digests
     beginning: dict[str, _Digests] = json.loads(stored) if stored else {KIND: {}}
     for kind, digests in beginning.items():
         before, now = _flat(sides, kind, digests), _flat(sides, kind, _digests(sides.source, kind))
         changed = sorted({what for what, _ in before.items() ^ now.items()})
         here = _flat(sides, kind, _digests(sides.target, kind)) if changed else {}
         for what in changed:
-            # Each server salts a new password differently, so any change of it here counts as the same one.
+            # Each server salts a new password differently, so any password change on the cluster counts as a match.
             is_salted = what.startswith(roles.PASSWORD) and what in now and here.get(what) != before.get(what)
             if is_salted or here.get(what) == now.get(what):
                 continue
-            if what.startswith(roles.LOGIN) and what not in now:  # that is how the source's writes are stopped
-                sides.say(f"Note: the {what} is withdrawn at the source, and stays here.")
+            if what.startswith(roles.LOGIN) and what not in now:  # users revoke LOGIN to stop writes to the source
+                sides.say(f"Note: the {what} was revoked on the source, but is kept on the cluster.")
             else:
-                sides.losses.add(kind, f"{what} has changed at the source, and differs here")
+                sides.losses.add(kind, f"{what} has changed on the source, and differs on the cluster")
 
 
 def report_additions(sides: Sides) -> None:
-    """Report what the cluster has and the old database lacks."""
+    """Report the objects that exist on the cluster but not in the old database."""
     here, there = (_flat(sides, KIND, _digests(server, KIND)) for server in (sides.target, sides.source))
     for what in sorted(here.keys() - there.keys()):
         sides.losses.add(KIND, f"the old database has no {what}")
 
 
 def _flat(sides: Sides, kind: str, digests: _Digests) -> dict[str, str]:
-    """Without what is left out. A table that one side lacks has its own error and option."""
+    """Flatten the digests, omitting excluded objects and tables that exist on only one side.
+
+    A missing table is reported by a separate error, with its own option.
+    """
     if kind in (KIND, "comments"):
         apart = (sides.there.keys() ^ sides.here.keys()) | sides.left_out.schemas
         digests = {name: parts for name, parts in sides.left_out.others(digests).items() if name not in apart}

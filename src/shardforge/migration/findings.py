@@ -1,4 +1,4 @@
-"""What is to be made, what would not work, and how the user is told."""
+"""Defines the objects to create and the problems found, and formats those problems for the user."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NAMES_MAX: Final = 5
 
 
 class Definition(NamedTuple):
-    """One object, and the statements that make it. If they fail, the move goes on unless it is `needed`."""
+    """An object and the statements that create it. Their failure blocks the migration only if it is `needed`."""
 
     what: str
     statements: str
@@ -21,32 +21,35 @@ class Definition(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """Something that would not work here. A move goes on in spite of it unless it `blocks`."""
+    """A problem with migrating something to the cluster. It stops the migration only if `blocks` is set."""
 
     what: str
     why: str
     remedy: str = ""
-    """A statement that mends it."""
+    """A statement that fixes the problem."""
     blocks: bool = True
-    where: str = "At the source"
+    where: str = "On the source"
     loss: str = ""
-    """The kind of loss, if something does not arrive as it is. The move then goes on only if that is accepted."""
+    """The kind of loss, if something would be omitted or changed. The user must accept it for the migration to run."""
 
 
 def listed(names: Sequence[str]) -> str:
-    """The first few names."""
+    """Join the first few names, followed by a count of the rest."""
     more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more
 
 
 def lines(found: Iterable[Finding], blocking: str = "Does not work") -> Iterator[str]:
-    """The findings that block, and then the notes. Those of one cause share a line, which their remedies follow."""
+    """Format the blocking findings, then the notes.
+
+    Findings with the same cause share a line, followed by their fixes.
+    """
     groups: dict[tuple[bool, str, str], list[Finding]] = defaultdict(list)
     for one in sorted(found, key=lambda one: not one.blocks):
         groups[one.blocks, one.why, one.where].append(one)
     for (blocks, why, where), group in groups.items():
         names, remedies = [one.what for one in group], dict.fromkeys(one.remedy for one in group if one.remedy)
-        shown = listed(names) if len(remedies) == len(names) else ", ".join(names)  # the remedies name the others
+        shown = listed(names) if len(remedies) == len(names) else ", ".join(names)  # the fixes list all names
         yield f"{blocking if blocks else 'Note'}: {shown}: {why}."
         if remedies:
             yield f"  {where}:"
@@ -54,13 +57,13 @@ def lines(found: Iterable[Finding], blocking: str = "Does not work") -> Iterator
 
 
 def report(found: Iterable[Finding], losses: Losses) -> None:
-    """Add the findings that are losses to the report."""
+    """Add the findings that are losses to `losses`."""
     for one in found:
         if one.loss:
             losses.add(one.loss, f"{one.what}: {one.why}" + f". {one.where}: {one.remedy}" * bool(one.remedy))
 
 
 def refuse(found: Iterable[Finding], hint: str = "") -> None:
-    """Raises: 55000 with the findings that block a move."""
+    """Raise 55000, listing the blocking findings, if there are any."""
     if detail := "\n  ".join(lines(one for one in found if one.blocks)):
         raise QueryError("the database cannot move as it is", "55000", detail=detail, hint=hint)

@@ -1,4 +1,7 @@
-"""Copies and compares large objects. No log tells of their changes, so each run hashes all of them at both sides."""
+"""Copies and compares large objects.
+
+Logical decoding does not report changes to large objects, so every run hashes all of them on both sides.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
 KIND: Final = "large-objects"
 MIRRORED: Final = "large_objects"
-"""Remembers the checksum of the objects as the last copy has left them. Only those may be replaced or removed."""
+"""The name under which the checksum of all objects is stored after a copy.
+
+Objects at the destination may be replaced or removed only if they still match this checksum.
+"""
 PIECE_BYTES: Final = 1 << 20
 _AT_ONCE: Final = 100
 _SNAPSHOT: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
@@ -41,22 +47,25 @@ _BEING_WRITTEN: Final = """
 
 
 class _Metadata(NamedTuple):
-    """All of a large object but its bytes. Names are quoted."""
+    """The metadata of a large object. Role names are quoted."""
 
     owner: str
     comment: str | None
     grants: frozenset[tuple[str, str, bool]]
-    """Each as its right, its grantee, and whether that may pass it on."""
+    """Tuples of (privilege, grantee, grant option)."""
 
 
 def obstacles(source: Server) -> Iterator[Finding]:
-    """Whether the source's user may read them all."""
+    """Check that the source user can read all large objects."""
     if why := source.refusal("SELECT count(lo_get(oid, 0, 0)) FROM pg_largeobject_metadata"):
-        yield Finding("large objects", f"none is copied: {why}", blocks=False, loss=KIND)
+        yield Finding("large objects", f"they are not copied: {why}", blocks=False, loss=KIND)
 
 
 def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None:
-    """Give one side the large objects of the other, or report the loss. Raises: 55000 for a write while `at_rest`."""
+    """Make the large objects of `goal` equal to those of `origin`, or report a loss.
+
+    Raises: 55000 if `at_rest` is set and `origin` is being written to.
+    """
     hashes: dict[int, int] = {}
     with origin.connect() as reader, goal.connect() as writer:
         reader.execute(_SNAPSHOT)
@@ -68,12 +77,12 @@ def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None
         except psycopg.errors.InsufficientPrivilege as error:
             sides.losses.add(KIND, f"large objects are not copied: {reason_of(error)}")
     if at_rest and not _is_at_rest(origin, wanted, hashes):
-        hint = "Stop all that writes there, end its open transactions, and run the command again."
-        raise QueryError(f"{origin.side} still writes to large objects", "55000", hint=hint)
+        hint = "Stop all writes to it, end its open transactions, and run the command again."
+        raise QueryError(f"{origin.side} is still writing to large objects", "55000", hint=hint)
 
 
 def _is_at_rest(origin: Server, wanted: dict[int, _Metadata], hashes: dict[int, int]) -> bool:
-    """Hash the objects again, because a write in place changes nothing else that their owner can see."""
+    """Check for writes by hashing the objects again. An in-place write changes nothing else that the owner can see."""
     if hashes:
         with origin.connect() as reader:
             reader.execute(_SNAPSHOT)
@@ -91,7 +100,7 @@ def _update(
     checksum = reduce(xor, present.values(), 0)
     if sides.recall(MIRRORED) != f"{checksum:x}":
         if stale := [str(oid) for oid in changed if oid in present]:
-            why = f"their destination was written to. Remove those that differ there ({listed(stale)})"
+            why = f"they were modified at the destination. Remove the ones that differ there ({listed(stale)})"
             sides.losses.add(KIND, f"large objects are not copied: {why}")
             return
         sides.remember(MIRRORED, f"{checksum:x}")
@@ -106,7 +115,7 @@ def _update(
         sides.remember(MIRRORED, f"{checksum:x}")
     copied = {oid: hashes[oid] for oid in changed if oid in wanted}
     if changed and (_listing(writer) != wanted or _hashes(writer, copied, wanted) != copied):
-        raise QueryError("the large objects differ after their copy", "55000", hint="Let nobody else write to them.")
+        raise QueryError("the large objects differ after being copied", "55000", hint="Stop other writes to them.")
     sides.say(f"All {len(wanted)} large objects are equal, and {len(copied)} were copied.")
 
 
@@ -130,7 +139,7 @@ def _listing(connection: Connection) -> dict[int, _Metadata]:
 
 
 def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Metadata]) -> dict[int, int]:
-    """A hash of each object's number, metadata and bytes."""
+    """Return a hash of each object's OID, metadata and contents."""
     found = {}
     for some in _batches(list(oids)):
         for oid, digest in _digests(connection, some).items():
@@ -141,7 +150,7 @@ def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Met
 
 
 def _digests(connection: Connection, oids: Sequence[int]) -> dict[int, bytes]:
-    """The server hashes each piece, so that no object crosses the network."""
+    """Hash the contents in chunks on the server, so that they are not sent over the network."""
     found, left, offset = dict.fromkeys(oids, b""), list(oids), 0
     while left:
         pieces = connection.execute(_HASHES, (offset, PIECE_BYTES, left)).fetchall()

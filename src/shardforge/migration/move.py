@@ -1,7 +1,8 @@
-"""The steps of a move up to the switch. Each may be interrupted and run again.
+"""Runs the steps of a migration up to the cutover. Each step can be interrupted and run again.
 
-The schema is made in one transaction with the subscription, so the subscription is there exactly while a move is under
-way. It is dropped before the application is told to switch: no later run can then overwrite what was written here.
+The schema and the subscription are created in one transaction, so the subscription exists exactly while a migration is
+in progress. It is dropped before the user is told to switch the application, so a later run cannot overwrite what the
+application has written to the cluster.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from shardforge.migration.way_back import RETURNED
 from shardforge.sql.catalog.replication.moves import INSERTS, MOVE, comparison_slot
 
 SHORT_ROUND_SECONDS: Final = 1.0
-"""After a round of the comparison that is so short, little is left for the switch."""
+"""A comparison round that finishes within this time leaves little work for the cutover."""
 LONG_ROUND_SECONDS: Final = 10.0
 GAIN: Final = 0.9
-"""Rounds go on while each takes at most this share of the one before."""
+"""The comparison continues as long as each round takes at most this fraction of the previous round's time."""
 _ACTIONS: Final = {MOVE: "insert, update, delete, truncate", INSERTS: "insert, truncate"}
 _SUBSCRIBED: Final = f"""c.oid IN (
     SELECT srrelid FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid
@@ -34,17 +35,17 @@ _SUBSCRIBED: Final = f"""c.oid IN (
 
 
 class Move:
-    """One database on its way from the source to the cluster."""
+    """Migrates one database from the source to the cluster."""
 
     def __init__(self, sides: Sides) -> None:
         self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
         self._progress = Progress(sides)
 
     def run(self, pg_dump: Path | None, again: Collection[str], *, data_only: bool) -> None:
-        """Copy the definitions and the rows, and return when both sides are compared. `again`: tables to copy anew."""
+        """Copy the schema and the rows, then compare both sides. `again` names the tables to copy again."""
         sides, target = self._sides, self._target
         if target.subscribes(MOVE):
-            self._say("The move goes on where it was.")
+            self._say("Resuming the migration.")
             target.rows(workspace.CREATE)
         else:
             self._define(pg_dump, data_only=data_only)
@@ -59,10 +60,10 @@ class Move:
         self._progress.catch_up()
         large_objects.mirror(sides, self._source, target, at_rest=False)
         self._compare(set(tables))
-        sides.check_losses("The changes follow all the same.")
+        sides.check_losses("Changes are still being replicated.")
 
     def _tell(self, found: Iterable[Finding]) -> None:
-        """Print the findings, except losses, which the report has."""
+        """Print the findings other than losses, which are reported separately."""
         for line in lines((one for one in found if not one.loss), "Left out"):
             self._say(line)
 
@@ -76,8 +77,8 @@ class Move:
         self._tell(found)
         report(found, sides.losses)
         sides.check_losses("Nothing was copied.")
-        defined = drift.digests_of(source)  # before pg_dump reads them, so that no change is missed
-        source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")  # of a move that was given up
+        defined = drift.digests_of(source)  # before pg_dump runs, so that no change is missed
+        source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")  # left by an abandoned migration
         if data_only:
             wanted = database.server_settings(source, target)
         else:
@@ -85,7 +86,7 @@ class Move:
         with target.connection.transaction():
             target.connection.execute(f"{workspace.DROP}; {workspace.CREATE}")
             failures = schema.define(target.connection, wanted)
-            refuse(() if sides.skip_errors else failures, "Nothing was changed. --skip-errors moves the rest.")
+            refuse(() if sides.skip_errors else failures, "Nothing was changed. Use --skip-errors to migrate the rest.")
             report(failures, sides.losses)
             sides.check_losses("Nothing was copied.")
             drift.note_beginning(target.connection, defined)
@@ -96,19 +97,19 @@ class Move:
         sides.remember(RETURNED, "")
         sides.remember(large_objects.MIRRORED, "")
         self._tell(failures)
-        self._say(f"{len(wanted) - len(failures)} roles and objects are made.")
+        self._say(f"Created {len(wanted) - len(failures)} roles and objects.")
         sides.read_tables()
 
     # ---- copying ---------------------------------------------------------------------------------
 
     def _subscribe(self, tables: dict[str, Table], again: Collection[str]) -> bool:
-        """Let the subscription have these tables, and return whether it has any to copy."""
+        """Make the subscription replicate exactly these tables. Returns whether any of them needs an initial copy."""
         sides, source, target, alter = self._sides, self._source, self._target, f"ALTER SUBSCRIPTION {MOVE}"
         subscribed, published = relations_of(target, _SUBSCRIBED.format("true")), sides.published()
         if subscribed and not source.has_slot(sides.slot):
-            hint = "Changes were lost with it. Drop the subscription and the database here, and begin again."
-            raise QueryError(f'the source has no slot "{sides.slot}" any more', "55000", hint=hint)
-        # A table that has got its identity amid the move may have missed updates before.
+            hint = "Changes were lost with it. Drop the subscription and the database on the cluster, and start over."
+            raise QueryError(f'the source no longer has the slot "{sides.slot}"', "55000", hint=hint)
+        # A table that gained a replica identity during the migration may have missed earlier updates.
         kept = {
             name: table
             for name, table in tables.items()
@@ -132,7 +133,7 @@ class Move:
         return bool(waiting)
 
     def _make_room(self, waiting: Collection[str], new: Collection[str]) -> None:
-        """Prepare the copy of some tables. The subscription does not have the `new` ones among them yet."""
+        """Prepare the `waiting` tables for their initial copy. Those in `new` are not in the subscription yet."""
         workspace.unwatch(self._target, waiting)
         with self._target.connect() as connection:
             workspace.postpone_checks(connection, waiting)
@@ -140,13 +141,13 @@ class Move:
             for name in new:
                 rows.empty(connection, self._sides.here[name])
         free = "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots"
-        if not self._source.value(free):  # a copy needs one for its snapshot
+        if not self._source.value(free):  # the copy needs a slot for its snapshot
             self._source.drop_slot(comparison_slot(self._sides.slot))
 
     def _publish(self, tables: dict[str, Table]) -> None:
-        """Let the publications have these tables. Those that they have stay, and so do their changes on the way."""
+        """Set the tables of the publications. Tables that are already published lose no in-flight changes."""
         source, published = self._source, self._sides.published()
-        # Otherwise the source refuses to update a table whose identity has a generated column.
+        # Without this option, the source rejects updates to a table whose replica identity has a generated column.
         generated = ", publish_generated_columns = stored" * (source.version >= SENDS_GENERATED_SINCE)
         for publication, actions in _ACTIONS.items():
             if not source.rows("SELECT FROM pg_publication WHERE pubname = %s", [publication]):
@@ -160,13 +161,13 @@ class Move:
     # ---- comparing -------------------------------------------------------------------------------
 
     def _compare(self, names: set[str]) -> None:
-        """Compare in ever shorter rounds. Raises: 55000 if a table differs although all its changes follow."""
+        """Compare in successively shorter rounds. Raises: 55000 if a fully replicated table differs."""
         sides, comparison = self._sides, Comparison(self._sides, self._progress)
         if not comparison.has_slot:
             try:
                 comparison.create_slot()
             except QueryError as error:
-                self._say(f"Note: --finish will read all rows while writes stand: {error.message}.")
+                self._say(f"Note: --finish will read all rows while writes are stopped: {error.message}.")
                 return
         before, suspects = math.inf, set[str]()
         while True:
@@ -174,8 +175,8 @@ class Move:
             sides.read_tables()
             tables = {name: table for name, table in sides.there.items() if name in names}
             wrong = comparison.run(tables)
-            # DDL does not respect a snapshot, so only the second difference counts.
-            hint = "Let nobody write to them here, and run the move with --copy-again TABLE."
+            # DDL is not isolated by snapshots, so a table counts as different only if it differs twice.
+            hint = "Stop writing to them on the cluster, and run the migration with --copy-again TABLE."
             rows.refuse_differences({name: wrong[name] for name in suspects & wrong.keys()}, hint)
             names -= {name for name in tables.keys() - comparison.proofs.keys() if not tables[name].identified}
             suspects |= wrong.keys()
@@ -184,7 +185,7 @@ class Move:
                 break
             before = seconds
         moving = sides.there.keys() & sides.here.keys()
-        self._say(f"{len(comparison.proofs)} of {len(moving)} tables are equal at both sides.")
+        self._say(f"{len(comparison.proofs)} of {len(moving)} tables are equal on both sides.")
         self._tell(obstacles.of_identities(sides.there[name] for name in sorted(moving - names)))
         if seconds > LONG_ROUND_SECONDS:
-            self._say(f"Losing ground: at this load, the switch would take about {seconds:.0f} s or more.")
+            self._say(f"Losing ground: at this load, the cutover would take about {seconds:.0f} s or more.")

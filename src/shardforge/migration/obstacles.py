@@ -1,4 +1,4 @@
-"""What keeps a source from moving, or lengthens its switch. Whatever is tried here is taken back."""
+"""Checks for problems that would block a migration or prolong its cutover. Every trial change is undone."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from shardforge.sql.catalog.replication.moves import MOVE
 OLDEST_VERSION: Final = 13
 SLOTS: Final = 2
 CONNECTIONS: Final = 3
-"""The first copy has this many replication connections."""
+"""The number of replication connections that the initial copy uses."""
 _TRIAL: Final = "shardforge_trial"
 _MANAGED: Final = {"rds.logical_replication": "1", "cloudsql.logical_decoding": "on"}
-"""The settings that providers have in place of wal_level."""
+"""The settings that managed providers offer instead of wal_level."""
 _RIGHTS: Final = f"""
     SELECT nspname, relname, pg_get_userbyid(relowner), relkind <> 'r' OR pg_has_role(relowner, 'USAGE'),
         has_schema_privilege(n.oid, 'USAGE'), has_table_privilege(c.oid, 'SELECT'),
@@ -41,11 +41,11 @@ _FUNCTIONS: Final = """
 
 
 def of_server(source: Server) -> Iterator[Finding]:
-    """What the source and its user lack for logical replication."""
+    """Check that the source and its user meet the requirements for logical replication."""
     if source.version < OLDEST_VERSION:
         yield Finding("the source", f"it is older than PostgreSQL {OLDEST_VERSION}")
     elif source.value("SELECT pg_is_in_recovery()"):
-        yield Finding("the source", "it is a standby, where nothing can be published")
+        yield Finding("the source", "it is a standby, so it cannot create publications")
     else:
         settings = list(_of_settings(source))
         yield from settings
@@ -56,9 +56,9 @@ def _of_settings(source: Server) -> Iterator[Finding]:
     is_superuser = source.value("SHOW is_superuser") == "on"
 
     def needed(name: str, value: object) -> Finding:
-        how = "" if is_superuser else ". A managed source has it among its provider's parameters"
+        how = "" if is_superuser else ". On a managed service, set it in the provider's parameters"
         remedy = f"ALTER SYSTEM SET {name} = {value}" if is_superuser else ""
-        return Finding(name, f"it must be {value}, which needs a restart of the source{how}", remedy)
+        return Finding(name, f"it must be {value}, which requires restarting the source{how}", remedy)
 
     if source.value("SHOW wal_level") != "logical":
         own = (item for item in _MANAGED.items() if source.value("SELECT current_setting(%s, true)", item[:1]))
@@ -81,11 +81,14 @@ def _of_user(source: Server, *, tries_slot: bool) -> Iterator[Finding]:
     if why := source.refusal(f"CREATE PUBLICATION {_TRIAL}"):
         yield Finding("a publication", why, f"GRANT CREATE ON DATABASE {database} TO {user}")
     for (function,) in source.rows(_FUNCTIONS):
-        yield Finding(function, "the user may not call it", f"GRANT EXECUTE ON FUNCTION {function} TO {user}")
+        yield Finding(
+            function, "the user lacks permission to call it", f"GRANT EXECUTE ON FUNCTION {function} TO {user}"
+        )
     try:
         source.connect(replication="database").close()
     except psycopg.Error as error:
-        # Amazon gives the right by a role. A member lacks nothing that the user could mend by a statement.
+        # Amazon RDS grants the replication privilege through a role. If the user is already a member, there is no
+        # statement to suggest.
         member = source.value("SELECT pg_has_role(oid, 'USAGE') FROM pg_roles WHERE rolname = 'rds_replication'")
         lacks_right = "to start wal" in str(error).lower()
         remedy = f"ALTER ROLE {user} REPLICATION" if member is None else f"GRANT rds_replication TO {user}"
@@ -102,65 +105,65 @@ def _of_plugin(source: Server) -> Iterator[Finding]:
             f"SET LOCAL lock_timeout = '2s'; SELECT pg_drop_replication_slot(slot_name) FROM {slot}"
         )
     except psycopg.errors.LockNotAvailable:
-        why = "a new slot waits for it to end. See pg_stat_activity and pg_prepared_xacts"
-        yield Finding("a long transaction at the source", why, blocks=False)
+        why = "creating a slot has to wait for it to end. See pg_stat_activity and pg_prepared_xacts"
+        yield Finding("a long transaction on the source", why, blocks=False)
     except psycopg.Error as error:
-        why = f"{reason_of(error)}. Without it, --finish reads all rows while writes stand"
-        yield Finding(f"the plug-in {PLUGIN}", why, blocks=False)
+        why = f"{reason_of(error)}. Without it, --finish reads all rows while writes are stopped"
+        yield Finding(f"the plugin {PLUGIN}", why, blocks=False)
 
 
 def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> Iterator[Finding]:
-    """The rows that cannot be read or published, and those that move in another way than the rest."""
+    """Report the data that cannot be read or published, and the data that is not replicated normally."""
     user, other = (
         quote_identifier(source.value("SELECT current_user")),
-        "--exclude-table or --exclude-schema leaves it out",
+        "To skip it, use --exclude-table or --exclude-schema",
     )
     relations = left_out.others({quote_qualified(*row[:2]): row for row in source.rows(_RIGHTS)})
     for name, (schema, _, owner, owns, uses, reads, filtered, counts) in relations.items():
         what = f"{'sequence' if counts else 'table'} {name}"
         if not owns and name in tables and tables[name].publication:
-            yield Finding(what, f"only its owner may publish it. {other}", f"GRANT {quote_identifier(owner)} TO {user}")
+            yield Finding(what, f"only its owner can publish it. {other}", f"GRANT {quote_identifier(owner)} TO {user}")
         elif not (uses and reads):
             right = f"SELECT ON {name}" if uses else f"USAGE ON SCHEMA {quote_identifier(schema)}"
-            yield Finding(what, f"the user may not read it. {other}", f"GRANT {right} TO {user}")
+            yield Finding(what, f"the user cannot read it. {other}", f"GRANT {right} TO {user}")
         elif filtered:
             yield Finding(what, f"row security hides rows from the user. {other}", f"ALTER ROLE {user} BYPASSRLS")
     yield from of_identities(tables.values())
     undumped = f"SELECT oid::regclass::text FROM pg_class WHERE oid IN ({UNDUMPED})"
-    for kind, noun, loss in (("r", "table", "its rows do not move"), ("S", "sequence", "it begins anew")):
+    for kind, noun, loss in (("r", "table", "its rows are not migrated"), ("S", "sequence", "its value is reset")):
         for (name,) in source.rows(f"{undumped} AND relkind = '{kind}'"):
             why = f"{loss}, because its extension has not marked it for dumps"
             yield Finding(f"{noun} {name}", why, blocks=False, loss="extension-data")
     yield from large_objects.obstacles(source)
     for kind, name in source.rows(_REPLICATION):
-        yield Finding(f"{kind} {name}", "it does not move", blocks=False, loss="replication")
+        yield Finding(f"{kind} {name}", "it is not migrated", blocks=False, loss="replication")
 
 
 def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:
-    """The tables whose changes do not all follow."""
+    """Report the tables whose changes are not fully replicated."""
     for table in tables:
         what, alter = f"table {table.name}", f"ALTER TABLE {table.name}"
         if not table.logged:
-            why = "--finish copies an unlogged table while writes stand"
+            why = "--finish copies an unlogged table while writes are stopped"
             yield Finding(what, why, f"{alter} SET LOGGED" if table.can_be_logged else "", blocks=False)
         elif not table.identified:
             identity = f"USING INDEX {quote_identifier(table.keys[0].name)}" if table.keys else "FULL"
             remedy = f"{alter} REPLICA IDENTITY {identity}" if table.keys or table.can_be_full else ""
-            why = "nothing follows. --finish copies the table"
+            why = "no changes are replicated. --finish copies the table"
             if table.publication:
-                why = "only inserts follow. If rows change, --finish copies the table again"
-            yield Finding(what, f"without a replica identity {why} while writes stand", remedy, blocks=False)
+                why = "only inserts are replicated. If rows change, --finish copies the table again"
+            yield Finding(what, f"without a replica identity, {why} while writes are stopped", remedy, blocks=False)
 
 
 def of_cluster(source: Server, cluster: Server) -> Iterator[Finding]:
-    """Whether the cluster's user may subscribe, and its node reaches the source."""
+    """Check that the cluster user can create a subscription, and that its node can reach the source."""
     if why := subscription_refusal(cluster, source.dsn_with_password):
         yield Finding("the cluster's subscription", why)
 
 
 def of_other_moves(source: Server) -> Iterator[Finding]:
-    """What another move has left at the source."""
-    why = "the source is part of another move. End that, unless it is needed"
+    """Report subscriptions and slots that another migration has left on the source."""
+    why = "the source is part of another migration. End that migration unless you still need it"
     if source.subscribes(REVERSE):
         yield Finding(f"subscription {REVERSE}", why, f"DROP SUBSCRIPTION {REVERSE}")
     if source.has_slot(slot := source.slot_name(MOVE)):
@@ -168,18 +171,21 @@ def of_other_moves(source: Server) -> Iterator[Finding]:
 
 
 def of_database(target: Server, tables: Iterable[str], *, data_only: bool) -> Iterator[Finding]:
-    """The tables that are in the way here."""
+    """Report existing tables on the cluster that conflict with the migration."""
     both = sorted(relations_of(target, "relkind = 'r'").keys() & tables)
-    why = "it is here already. Choose another --database, or give --data-only if the tables are empty and ready"
+    why = "it already exists on the cluster. Choose another --database, or use --data-only to fill empty tables"
     if data_only:
         both = [name for name in both if target.rows(f"SELECT FROM ONLY {name} LIMIT 1")]
-        why = "it has rows here already"
+        why = "it already has rows on the cluster"
     if both:
         yield Finding(f"table {listed(both)}", why)
 
 
 def subscription_refusal(subscriber: Server, dsn: str | None) -> str:
-    """Why a server cannot subscribe to another; nothing if it can. Without a `dsn`, only its user's right is tried."""
+    """Return the reason why a server cannot subscribe to `dsn`, or "" if it can.
+
+    Without a `dsn`, only the user's privilege is tested.
+    """
     try:
         literal = subscriber.connection_literal(dsn) if dsn else "'password=unused'"
     except QueryError as error:

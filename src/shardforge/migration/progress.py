@@ -1,4 +1,4 @@
-"""Waits for the subscription of a move, says how far it is, and gives up on an error that lasts."""
+"""Waits for the migration's subscription, reports its progress, and fails on a persistent error."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from shardforge.migration.sides import Sides
 from shardforge.sql.catalog.replication.moves import MOVE
 
 ASK_SECONDS: Final = 0.5
-"""The cluster is asked less often than the source, because the question takes its time from the applier."""
+"""The interval for polling the cluster. It is longer than for the source, because the query slows the applier."""
 SAY_SECONDS: Final = 5.0
 TREND_SECONDS: Final = 10.0
 LOSS_SECONDS: Final = 2.0
-"""A move loses ground if its lag has grown by so much within TREND_SECONDS."""
+"""The migration is reported as losing ground if its lag grows by this amount within TREND_SECONDS."""
 
 _STATE: Final = f"""
     SELECT subenabled, pid IS NOT NULL, last_error, extract(epoch FROM lag)::float8
@@ -29,21 +29,21 @@ _COPIES: Final = f"""
     FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = '{MOVE}'"""
 _AWAY: Final = re.compile("could not connect|was lost|does not answer|is active for|terminating connection")
 _REMEDIES: Final = {
-    "row-level security|permission denied|max_wal_senders|slots are in use": "--check prints how to mend the source.",
-    "encoding": "Mend that text at the source.",
-    "transaction_memory": "Raise sql.transaction_memory, or pass that transaction by with --copy-again TABLE.",
-    _AWAY.pattern: "Every node must reach the source by its connection string.",
+    "row-level security|permission denied|max_wal_senders|slots are in use": "Run --check to see what to fix.",
+    "encoding": "Fix that text on the source.",
+    "transaction_memory": "Raise sql.transaction_memory, or skip that transaction with --copy-again TABLE.",
+    _AWAY.pattern: "Every node must be able to reach the source with the same connection string.",
     "": "Remove the cause, or add --copy-again TABLE or --exclude-table TABLE.",
 }
 
 
 class State(NamedTuple):
-    """What the cluster says of the subscription."""
+    """The state of the subscription, as reported by the cluster."""
 
     enabled: bool
     working: bool
     error: str | None
-    """Why the last attempt has ended. It stays while the next one is at work."""
+    """The error that ended the last attempt. It remains set while the next attempt runs."""
     lag: float | None
     ready: int = 0
     tables: int = 0
@@ -51,16 +51,16 @@ class State(NamedTuple):
 
 
 class History:
-    """Judges the states of a subscription over time."""
+    """Tracks the subscription's state over time, to detect persistent errors and growing lag."""
 
     def __init__(self, patience: float) -> None:
-        """`patience`: for how many seconds the source may be away."""
+        """`patience` is the number of seconds for which the source may be unreachable."""
         self._patience = patience
         self._failing_since: dict[tuple[int, bool], float] = {}
         self._lags: deque[tuple[float, float]] = deque()
 
     def line(self, state: State, now: float) -> str:
-        """What to tell the user. Raises: 55000 if the subscription has stopped, or fails again and again."""
+        """Return a status line for the user. Raises: 55000 if the subscription has stopped or fails repeatedly."""
         if not state.enabled:
             raise _failure("the subscription has stopped", state.error or "It is disabled.")
         if state.error is None:
@@ -69,10 +69,10 @@ class History:
             away = bool(_AWAY.search(state.error))
             since = self._failing_since.setdefault((state.ready, away), now)
             if now - since >= (self._patience if away else BRIEF_SECONDS):
-                raise _failure("the subscription fails again and again", state.error)
+                raise _failure("the subscription fails repeatedly", state.error)
             return f"Waiting: {state.error}"
         if state.ready < state.tables:
-            return f"Copying: {state.ready} of {state.tables} tables are done, and {state.copied:,} rows of the next."
+            return f"Copying: {state.ready} of {state.tables} tables done, plus {state.copied:,} rows in progress."
         return "Waiting for changes." if state.lag is None else self._trend(state.lag, now)
 
     def _trend(self, lag: float, now: float) -> str:
@@ -82,22 +82,22 @@ class History:
             lags.popleft()
         then, before = lags[0]
         if now - then < TREND_SECONDS or lag - before < LOSS_SECONDS:
-            return f"Following: {lag:.1f} s behind."
+            return f"Replicating: {lag:.1f} s behind."
         return (
-            f"Losing ground: {lag:.0f} s behind, after {before:.0f} s."
-            " The source writes faster than the cluster applies."
-            " Lessen its load, or look here for locks and for tables without an index."
+            f"Losing ground: {lag:.0f} s behind, up from {before:.0f} s."
+            " The source is writing faster than the cluster can apply the changes."
+            " Reduce its load, or check the cluster for lock waits and for tables without an index."
         )
 
 
 def _failure(message: str, cause: str) -> QueryError:
     remedy = next(text for pattern, text in _REMEDIES.items() if re.search(pattern, cause))
-    hint = f"{remedy} Then run the move again, without --finish. Until then its slots keep the source's log."
+    hint = f"{remedy} Then rerun the migration without --finish. Until then, its slots retain the source's WAL."
     return QueryError(message, "55000", detail=cause, hint=hint)
 
 
 class Progress:
-    """The waits of one command."""
+    """Waits for the subscription to copy tables or catch up, and prints status lines meanwhile."""
 
     def __init__(self, sides: Sides, patience: float = PATIENCE_SECONDS) -> None:
         self._sides, self._history = sides, History(patience)
@@ -105,15 +105,15 @@ class Progress:
         self._said_at, self._said = time.monotonic(), ""
 
     def flush(self) -> str:
-        """Write out the source's commits, also those that were not synchronous, and return a position behind them."""
+        """Flush the source's WAL, including asynchronous commits, and return an LSN after those commits."""
         return str(self._sides.source.value("SELECT pg_logical_emit_message(true, 'shardforge', 'mark')::text"))
 
     def wait_for_copies(self) -> None:
-        """Return when all tables are copied."""
+        """Wait until all tables are copied."""
         self._wait(lambda: True)
 
     def catch_up(self) -> None:
-        """Return when all is applied that the source has committed so far."""
+        """Wait until the cluster has applied everything that the source has committed so far."""
         reached = "SELECT confirmed_flush_lsn >= %s::pg_lsn FROM pg_replication_slots WHERE slot_name = %s"
         position = self.flush()
         self._wait(lambda: bool(self._sides.source.value(reached, [position, self._sides.slot])))

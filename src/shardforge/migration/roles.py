@@ -1,4 +1,4 @@
-"""The source's roles and memberships. Whatever gives a role other rights here than there is told."""
+"""Migrates roles and memberships, and reports any role whose privileges would differ on the cluster."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PARAMETERS: Final = """
 
 
 def definitions(source: Server, known: set[str]) -> Iterator[Definition]:
-    """The roles that are not `known` here, and all memberships that one of them has a part in."""
+    """Yield the roles that are not already `known` on the cluster, and every membership that involves one of them."""
     new = {name: words for name, words in _attributes(source).items() if name not in known}
     verifiers = _verifiers(source) or {}
     for name, limit, until in source.rows(
@@ -46,23 +46,32 @@ def definitions(source: Server, known: set[str]) -> Iterator[Definition]:
 
 
 def notes(source: Server, target: Server) -> Iterator[Finding]:
-    """What does not move, and how the roles that both sides have differ."""
+    """Report what cannot be migrated, and differences between roles that exist on both sides."""
     there, here, verifiers = _attributes(source), _attributes(target), _verifiers(source)
     if verifiers is None:
         yield Finding(
-            "passwords", "the source's user may not read them: set them again here", blocks=False, loss="passwords"
+            "passwords",
+            "the source user cannot read them. Set them again on the cluster",
+            blocks=False,
+            loss="passwords",
         )
     for name in there:
         if name not in here and (verifiers or {}).get(name, "").startswith("md5"):
             yield Finding(
-                f"role {name}", "the password is an MD5 hash: set it again here", blocks=False, loss="passwords"
+                f"role {name}",
+                "its password is an MD5 hash. Set it again on the cluster",
+                blocks=False,
+                loss="passwords",
             )
     for setting, role in source.rows(_PARAMETERS) if source.version >= _PARAMETERS_SINCE else ():
         yield Finding(
-            f"the right of {role} on {setting}", "rights on settings do not move", blocks=False, loss="settings"
+            f"the privilege of {role} on {setting}",
+            "privileges on settings are not migrated",
+            blocks=False,
+            loss="settings",
         )
     both = {name for name in there.keys() & here.keys() if "NOSUPERUSER" in there[name] + here[name]}
-    why = "the cluster has the role already, with other rights"
+    why = "the role already exists on the cluster, with different privileges"
     for name in sorted(both):
         if other := [word for word in there[name] if word not in here[name]]:
             yield _here(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} {' '.join(other)}")
@@ -76,7 +85,7 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def described(server: Server) -> Iterator[tuple[str, str, str]]:
-    """Each role's name, the words for one of its parts, and that part's value."""
+    """Yield (role name, description, value) for each property of each role."""
     valid_until = dict(server.rows("SELECT rolname, rolvaliduntil::text FROM pg_roles"))
     for name, words in _attributes(server).items():
         yield name, "role", f"{[word for word in words if not word.endswith('LOGIN')]} {valid_until.get(name)}"
@@ -85,12 +94,12 @@ def described(server: Server) -> Iterator[tuple[str, str, str]]:
     for (role, member), options in _memberships(server).items():
         yield member, f"membership in {role} of role", str(options)
     for name, verifier in (_verifiers(server) or {}).items():
-        # A digest of an MD5 hash, which has no random salt, would let its reader guess the password.
+        # An MD5 hash has no random salt, so a stored digest of it would allow guessing the password.
         yield name, PASSWORD, verifier if verifier.startswith("SCRAM") else ""
 
 
 def _here(what: str, why: str, remedy: str) -> Finding:
-    return Finding(what, why, remedy, blocks=False, where="Here", loss="roles")
+    return Finding(what, why, remedy, blocks=False, where="On the cluster", loss="roles")
 
 
 def _attributes(server: Server) -> dict[str, list[str]]:
@@ -102,7 +111,10 @@ def _attributes(server: Server) -> dict[str, list[str]]:
 
 
 def _verifiers(source: Server) -> dict[str, str] | None:
-    """None: the user may not read them. A provider may refuse that in spite of the table's privileges."""
+    """Return the password verifiers by role, or None if the user cannot read them.
+
+    A managed provider can deny access regardless of the privileges on pg_authid.
+    """
     query = "SELECT rolname, rolpassword FROM pg_authid WHERE rolpassword IS NOT NULL"
     return None if source.refusal(query) else dict(source.rows(query))
 
@@ -117,7 +129,7 @@ def _grants_query(server: Server) -> str:
 
 
 def _memberships(server: Server) -> dict[tuple[str, str], list[bool]]:
-    """ADMIN, INHERIT and SET by role and member. The grants of several grantors add up."""
+    """Return ADMIN, INHERIT and SET by (role, member), combining the grants of all grantors."""
     rows = server.rows(
         "SELECT role, member, bool_or(admin), bool_or(inherits), bool_or(sets)"
         f" FROM ({_grants_query(server)}) g (role, member, grantor, admin, inherits, sets) GROUP BY 1, 2"

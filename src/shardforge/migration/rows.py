@@ -1,4 +1,4 @@
-"""The rows of a table: their digest, and replacing them by those of the other side."""
+"""Computes digests of a table's rows, and copies rows from one side to the other."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardforge.migration.tables import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
 type Values = Mapping[str, str | None]
-"""The texts of a row, by the names of their columns."""
+"""A row's values as text, by column name."""
 
 SAY_SECONDS: Final = 5.0
 _PIECE_BYTES: Final = 1 << 20
@@ -35,26 +35,26 @@ _NOT_VALID: Final = """
 
 @dataclass(slots=True)
 class Digest:
-    """The number of a table's rows, and the sum of their hashes: it does not depend on their order."""
+    """A table's row count and the sum of its row hashes. Neither depends on the order of the rows."""
 
     rows: int = 0
     hashes: int = 0
 
 
 type Differences = dict[str, tuple[Digest, Digest]]
-"""The digests of some tables at the source and here."""
+"""The digests on the source and on the cluster, by table name."""
 
 
 class Check(NamedTuple):
-    """A constraint that is NOT VALID, and was dropped for a copy."""
+    """A NOT VALID constraint that was dropped for the duration of a copy."""
 
     of_domain: bool
     statements: str
-    """They add it again."""
+    """The statements that recreate it."""
 
 
 def hash_of(columns: Sequence[str], row: Values) -> int:
-    """What a row adds to a digest."""
+    """Return a row's hash, which is its contribution to the digest."""
     fields = ("\\N" if value is None else value.translate(_ESCAPES) for value in map(row.get, columns))
     return _hash(("\t".join(fields) + "\n").encode())
 
@@ -66,15 +66,15 @@ def _hash(line: psycopg.abc.Buffer) -> int:
 def _lines(connection: Connection, table: Table, clauses: str = "") -> Iterator[psycopg.abc.Buffer]:
     columns = ", ".join(f"t.{quote_identifier(name)}" for name in table.written)
     query = f"COPY (SELECT {columns} FROM ONLY {table.name} t {clauses}) TO STDOUT"
-    # The rollback frees the table's lock, so that DDL need not wait for the end of a long snapshot.
+    # Rolling back releases the table lock, so DDL does not have to wait for a long-lived snapshot to end.
     with connection.transaction(force_rollback=True), connection.cursor().copy(query.encode()) as copy:
-        yield from copy  # a message is a row
+        yield from copy  # each message is one row
 
 
 def hashes_by_key(connection: Connection, table: Table, keys: Collection[tuple[str, ...]]) -> set[int]:
     """The hashes of the rows that have these keys."""
     key, left, found = table.key, iter(keys), set[int]()
-    assert key is not None, "only such a table has keys"
+    assert key is not None, "the table must have a key"
     names = ", ".join(f"c{place}" for place in range(len(key.columns)))
     same = " AND ".join(
         f"t.{quote_identifier(column.name)} {key.operators[place]} u.c{place}::{column.type}"
@@ -87,7 +87,7 @@ def hashes_by_key(connection: Connection, table: Table, keys: Collection[tuple[s
 
 
 def digests(one: Connection, other: Connection, table: Table, say: Say) -> tuple[Digest, Digest]:
-    """Read all rows of a table at both sides, at the same time."""
+    """Compute a table's digest on both sides concurrently, reading all rows."""
 
     def read(connection: Connection, digest: Digest) -> None:
         for line in _lines(connection, table):
@@ -104,7 +104,7 @@ def digests(one: Connection, other: Connection, table: Table, say: Say) -> tuple
                     reader.result()
                 if not running:
                     return first, second
-                say(f"Comparing {table.name}: {min(first.rows, second.rows):,} rows are read.")
+                say(f"Comparing {table.name}: {min(first.rows, second.rows):,} rows read.")
         finally:
             for reader, connection in readers.items():
                 if not reader.done():
@@ -112,20 +112,26 @@ def digests(one: Connection, other: Connection, table: Table, say: Say) -> tuple
 
 
 def differing(source: Connection, target: Connection, tables: Collection[Table], say: Say) -> Differences:
-    """The tables whose rows are not the same at both sides."""
+    """Return the tables whose rows differ between the two sides."""
     found = {table.name: digests(source, target, table, say) for table in tables}
     return {name: (there, here) for name, (there, here) in found.items() if there != here}
 
 
 def refuse_differences(found: Differences, hint: str) -> None:
-    """Raises: 55000 if there are any."""
+    """Raise 55000 if any table differs."""
     if found:
-        lines = (f"{name}: {there.rows} rows there, {here.rows} here" for name, (there, here) in found.items())
+        lines = (
+            f"{name}: {there.rows} rows on the source, {here.rows} on the cluster"
+            for name, (there, here) in found.items()
+        )
         raise QueryError("the digests of some tables differ", "55000", detail="\n  ".join(lines), hint=hint)
 
 
 def drop_unproved_checks(connection: Connection, tables: Collection[str]) -> list[Check]:
-    """Drop the constraints that old rows of these tables may break. An inherited one is dropped at its origin."""
+    """Drop the NOT VALID constraints that existing rows of these tables might violate.
+
+    An inherited constraint is dropped from the table that defines it.
+    """
     found = []
     for of_domain, owner, name, definition, comment in connection.execute(_NOT_VALID, [list(tables)]).fetchall():
         alter, constraint = (
@@ -147,7 +153,7 @@ def empty(connection: Connection, table: Table) -> None:
     try:
         with connection.transaction():
             connection.execute(f"TRUNCATE ONLY {table.name}".encode())
-    except psycopg.errors.FeatureNotSupported:  # a foreign key names it
+    except psycopg.errors.FeatureNotSupported:  # a foreign key references the table
         key = ", ".join(quote_identifier(column.name) for one in table.keys[:1] for column in one.columns) or "ctid"
         some = f"SELECT {key} FROM ONLY {table.name} LIMIT {_DELETES_AT_ONCE}"
         deleted = _DELETES_AT_ONCE
@@ -156,7 +162,7 @@ def empty(connection: Connection, table: Table) -> None:
 
 
 def copy(origin: Connection, goal: Connection, table: Table, clauses: str = "") -> None:
-    """Add the rows of a table at one side to those at the other."""
+    """Append a table's rows from `origin` to the same table in `goal`."""
     columns = f"({', '.join(map(quote_identifier, table.written))})" if table.written else ""
     with goal.cursor().copy(f"COPY {table.name} {columns} FROM STDIN".encode()) as writer:
         piece = bytearray()
@@ -169,10 +175,10 @@ def copy(origin: Connection, goal: Connection, table: Table, clauses: str = "") 
 
 
 def copy_again(origin: Connection, goal: Connection, table: Table) -> None:
-    """Replace the rows of a table at one side by those at the other, without its triggers and foreign keys."""
+    """Replace a table's rows in `goal` with those in `origin`, without firing triggers or checking foreign keys."""
     fires = "SELECT FROM pg_class WHERE oid = %s::regclass AND (relhastriggers OR relhasrules)"
     with goal.transaction():
-        if goal.execute(fires, [table.name]).fetchall():  # not every owner may set it
+        if goal.execute(fires, [table.name]).fetchall():  # not every owner is allowed to set this
             goal.execute("SET LOCAL session_replication_role = replica")
         checks = drop_unproved_checks(goal, [table.name])
         empty(goal, table)

@@ -1,4 +1,4 @@
-"""The source's definitions as statements, and making them here."""
+"""Extracts the source's definitions as SQL statements, and runs them on the cluster."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ _INSTALLED: Final = ("/usr/lib/postgresql/*/bin/pg_dump", "/usr/pgsql-*/bin/pg_d
 
 
 def definitions(source: Server, target: Server, pg_dump: Path | None, selection: Selection) -> list[Definition]:
-    """All that the target lacks, in an order in which it can be made. Roles that it has stay as they are."""
+    """Return the definitions to create on the target, in dependency order. Existing roles are left unchanged."""
     known = {name for (name,) in target.rows("SELECT rolname FROM pg_roles")}
     return [
-        *database.server_settings(source, target),  # the version decides what a GRANT means
+        *database.server_settings(source, target),  # the version determines what a GRANT means
         *roles.definitions(source, known),
         *_with_versions(source, target, _objects(source, pg_dump, selection)),
         *database.rights(source, target),
@@ -40,7 +40,7 @@ def definitions(source: Server, target: Server, pg_dump: Path | None, selection:
 
 
 def define(connection: Connection, wanted: list[Definition]) -> list[Finding]:
-    """Make what can be made, in the connection's open transaction, and return why the rest cannot."""
+    """Create the objects in the connection's open transaction, and return a finding for each one that fails."""
     failures = []
     for what, statements, needed in wanted:
         try:
@@ -49,15 +49,18 @@ def define(connection: Connection, wanted: list[Definition]) -> list[Finding]:
         except psycopg.Error as error:
             if connection.closed:
                 raise
-            why = reason_of(error) if needed else f"it stays behind: {reason_of(error)}"
+            why = reason_of(error) if needed else f"it is skipped: {reason_of(error)}"
             if what.startswith("extension ") and why.endswith("is not available"):
-                why += ". For one in plain SQL, set sql.extension_directory, and give --check --extension-directory"
+                why += ". For a plain SQL extension, set sql.extension_directory and use --check --extension-directory"
             failures.append(Finding(what, why, blocks=needed, loss="" if needed else "settings"))
     return failures
 
 
 def _with_versions(source: Server, target: Server, objects: list[Definition]) -> Iterator[Definition]:
-    """Give extensions the source's versions, which pg_dump leaves out. One whose rows move must have it."""
+    """Add the source's extension versions, which pg_dump omits.
+
+    An extension whose rows are migrated must be installed at the source's version.
+    """
     available = target.rows("SELECT name, version FROM pg_available_extension_versions")
     clauses = {
         f"extension {name}": f" WITH VERSION {quote_literal(version)} SCHEMA "
@@ -74,9 +77,9 @@ def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list
     secret = {"PGPASSWORD": str(parameters.pop("password"))} if "password" in parameters else {}  # `ps` shows arguments
     environment = os.environ | secret
     if restriction := libpq.restriction(source.dsn_with_password, is_foreign=True):
-        environment["PGREQUIREAUTH"] = restriction["require_auth"]  # pg_dump 15 would refuse it as a parameter
+        environment["PGREQUIREAUTH"] = restriction["require_auth"]  # pg_dump 15 rejects it as a connection parameter
     leave_out = ["--no-publications", "--no-subscriptions", "--no-tablespaces"]
-    # Quoted names are no patterns, and the others have no special signs.
+    # Quoted names are not treated as patterns, and unquoted ones contain no pattern characters.
     leave_out += [f"--exclude-schema={name}" for name in sorted(selection.schemas)]
     leave_out += [f"--exclude-table={name}" for name in sorted(selection.relations)]
     command = [
@@ -98,12 +101,12 @@ def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list
 
 
 def _program(source: Server, given: Path | None) -> str:
-    """The oldest pg_dump that can read the source."""
+    """Find a pg_dump that is new enough to read the source: `given`, else the one on PATH, else an installed one."""
     wanted = source.version
     installed = [str(path) for pattern in _INSTALLED for path in sorted(Path("/").glob(pattern[1:]))]
     for program in [str(given)] if given else filter(None, [shutil.which("pg_dump"), *installed]):
         said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
         if (version := re.search(r"\d+", said)) and int(version[0]) >= wanted:
             return program
-    message = f"there is no pg_dump of PostgreSQL {wanted} or later on this machine"
-    raise QueryError(message, "58P01", hint="Install PostgreSQL's client programs, or give --pg-dump.")
+    message = f"could not find pg_dump version {wanted} or later on this machine"
+    raise QueryError(message, "58P01", hint="Install PostgreSQL's client programs, or use --pg-dump.")

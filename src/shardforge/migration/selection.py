@@ -1,4 +1,4 @@
-"""The schemas and tables that options name, and those that a move leaves out."""
+"""Resolves the schema and table names in command-line options, such as those to exclude from a migration."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _PARTS: Final = """
 
 
 class Selection(NamedTuple):
-    """Some schemas and relations, by their names as SQL."""
+    """A set of schemas and relations, identified by their quoted SQL names."""
 
     schemas: frozenset[str] = frozenset()
     relations: frozenset[str] = frozenset()
 
     @classmethod
     def named(cls, server: Server, schemas: Collection[str], tables: Collection[str]) -> Selection:
-        """What a user's names and patterns stand for. Raises: 42704 for one that matches nothing."""
+        """Resolve the user's names and patterns. Raises: 42704 if one matches nothing."""
         rows = server.rows("SELECT nspname FROM pg_namespace") if schemas else []
         of_schemas = _matching("schema", schemas, {quote_identifier(name): [name] for (name,) in rows})
         rows = server.rows(f"SELECT nspname, relname FROM {RELATIONS} AND relkind NOT IN ('i', 'I')") if tables else []
@@ -36,19 +36,19 @@ class Selection(NamedTuple):
 
     @classmethod
     def decoded(cls, text: str) -> Selection:
-        """What `encoded` has written, or nothing."""
+        """Parse the output of `encoded`. An empty string is an empty selection."""
         return cls(*map(frozenset, json.loads(text or "[]")))
 
     def encoded(self) -> str:
-        """As JSON."""
+        """Serialize the selection as JSON."""
         return json.dumps([sorted(self.schemas), sorted(self.relations)])
 
     def joined(self, other: Selection) -> Selection:
-        """All that is in one of both."""
+        """Return the union of the two selections."""
         return Selection(self.schemas | other.schemas, self.relations | other.relations)
 
     def with_parts(self, server: Server) -> Selection:
-        """With the partitions and the own sequences that its tables have now."""
+        """Return the selection extended by the current partitions and owned sequences of its tables."""
         if not self.relations:
             return self
         rows = server.rows(f"SELECT c.oid, nspname, relname FROM {RELATIONS}")

@@ -1,4 +1,7 @@
-"""A connection to one side of a move. It writes values as the other side does, so that their digests agree."""
+"""Connects to one side of a migration, and retries statements after transient errors.
+
+Both sides use the same output formats for values, so that their digests are comparable.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,9 @@ type Connection = psycopg.Connection[Any]
 SOURCE: Final = "the source"
 
 PATIENCE_SECONDS: Final = 120.0
-"""So long a server that has answered before may be away."""
+"""The maximum time to wait for a server that was reachable earlier to come back."""
 BRIEF_SECONDS: Final = 15.0
-"""So long a server may answer with errors that pass. A cluster that cannot reach the source says the same."""
+"""The maximum time to retry transient errors. A cluster that cannot reach the source returns such errors too."""
 RETRY_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.02
 TEXT_FORMS: Final = (
@@ -40,17 +43,17 @@ _SETTINGS: Final = (
 
 
 def is_passing(sqlstate: str | None) -> bool:
-    """Whether an error may come from a restart or a lost node."""
+    """Whether an error may be transient, as after a restart or the loss of a node."""
     return not sqlstate or sqlstate.startswith(("08", "40", "57P", "25006"))
 
 
 def reason_of(error: psycopg.Error) -> str:
-    """A driver's error in one line."""
+    """Return a driver error's message as a single line."""
     return (error.diag.message_primary or str(error)).strip().partition("\n")[0]
 
 
 def error_of(error: psycopg.Error, side: str) -> DatabaseError:
-    """A driver's error as one of ours, which says whose it is."""
+    """Convert a driver error to a DatabaseError whose message names the side that it came from."""
     said, message = error.diag, reason_of(error)
     kind = QueryError if error.sqlstate else NetworkError
     return kind(
@@ -59,7 +62,7 @@ def error_of(error: psycopg.Error, side: str) -> DatabaseError:
 
 
 class Server:
-    """The source or the cluster. Close it."""
+    """A connection to the source or the cluster. The caller must close it."""
 
     def __init__(self, side: str, dsn: str) -> None:
         """Raises DatabaseError."""
@@ -74,13 +77,13 @@ class Server:
             raise error_of(error, side) from None
 
     def connect(self, **more: Any) -> Connection:
-        """Another connection."""
+        """Open an additional connection with the migration's settings."""
         connection = self.connect_plainly(prepare_threshold=None, **more)
         connection.execute(f"{_SETTINGS}; {UNHINDERED}")
         return connection
 
     def connect_plainly(self, **more: Any) -> Connection:
-        """A connection with the settings that an application gets."""
+        """Open a connection with the default settings that an application would get."""
         return libpq.connect(
             self.dsn,
             is_foreign=self.side == SOURCE,
@@ -91,22 +94,22 @@ class Server:
         )
 
     def connection_literal(self, dsn: str) -> str:
-        """A subscription's connection string, for a statement to this server.
+        """Quote a subscription's connection string for use in a statement to this server.
 
-        Raises QueryError: 28000 if its password would cross a network in clear, 42601.
+        Raises QueryError: 28000 if its password would cross a network unencrypted, 42601.
         """
         try:
             has_password = "password" in conninfo_to_dict(dsn)
         except psycopg.Error:
             raise QueryError("invalid connection string syntax", "42601") from None
-        address = self.connection.info.hostaddr  # a Unix socket has none
+        address = self.connection.info.hostaddr  # empty for a Unix socket
         if has_password and address and not is_loopback(address) and not self.connection.pgconn.ssl_in_use:
-            remedy = f"Connect to {self.side} by TLS, or over loopback"
-            raise QueryError(f"the subscription's password would reach {self.side} in clear. {remedy}", "28000")
+            remedy = f"Connect to {self.side} over TLS or loopback"
+            raise QueryError(f"the subscription's password would reach {self.side} unencrypted. {remedy}", "28000")
         return quote_literal(dsn)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.connection.close()
 
     @property
@@ -116,13 +119,13 @@ class Server:
 
     @property
     def dsn_with_password(self) -> str:
-        """The connection string by which another server can connect, wherever the password has come from."""
+        """A connection string for use by another server. It includes the password, wherever libpq found it."""
         used = self.connection.pgconn.used_password
         info = self.connection.info
         return make_conninfo(self.dsn, user=info.user, dbname=info.dbname, password=info.password if used else None)
 
     def rows(self, text: str, parameters: Sequence[object] | None = None) -> list[tuple[Any, ...]]:
-        """Run a statement that does no harm if it runs twice. Raises DatabaseError."""
+        """Run an idempotent statement, retrying on transient errors. Raises DatabaseError."""
         began = time.monotonic()
         while True:
             try:
@@ -142,7 +145,7 @@ class Server:
         return next((row[0] for row in self.rows(text, parameters)), None)
 
     def refusal(self, text: str) -> str:
-        """Try statements, and roll them back. Returns why they fail, or nothing."""
+        """Run statements and roll them back. Returns the error message, or "" if they succeed."""
         try:
             with self.connection.transaction(force_rollback=True):
                 self.connection.execute(text.encode())
@@ -158,16 +161,16 @@ class Server:
         return bool(self.rows(f"SELECT FROM {here} AND subname = %s", [name]))
 
     def slot_name(self, prefix: str) -> str:
-        """A name for a slot of this database. Slots belong to the whole server."""
+        """Return a slot name that is unique to this database. Slot names are shared by the whole server."""
         return f"{prefix}_{self.value('SELECT oid FROM pg_database WHERE datname = current_database()')}"
 
     def has_slot(self, name: str) -> bool:
-        """Whether the slot is there, and still has its changes."""
+        """Whether the slot exists and has not lost its WAL."""
         usable = "wal_status IS DISTINCT FROM 'lost'"
         return bool(self.rows(f"SELECT FROM pg_replication_slots WHERE slot_name = %s AND {usable}", [name]))
 
     def drop_slot(self, name: str) -> None:
-        """Drop a slot if it is there. A consumer that was just stopped gets some time to leave."""
+        """Drop a slot if it exists, first waiting briefly for a recently stopped consumer to disconnect."""
         deadline = time.monotonic() + BRIEF_SECONDS
         while (
             active := self.value("SELECT active FROM pg_replication_slots WHERE slot_name = %s", [name])

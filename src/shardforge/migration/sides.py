@@ -1,4 +1,4 @@
-"""The two databases of a move, and what is done alike in both directions."""
+"""Holds the two databases of a migration, and implements the operations shared by cutover and rollback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SEQUENCES_AT_ONCE: Final = 100
 
 
 class Sides:
-    """The source and the cluster."""
+    """The source and the cluster, with their tables: `there` for the source and `here` for the cluster."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class Sides:
         skip_errors: bool,
         accept: Collection[str] = (),
     ) -> None:
-        """`skip_errors`: what cannot be made here is left behind. `accept`: the kinds of loss that fail no step."""
+        """`skip_errors` skips objects that cannot be created. `accept` lists the kinds of loss that the user allows."""
         self.losses, self._told = Losses(accept), 0
         self.source, self.target, self.say, self.skip_errors = source, target, say, skip_errors
         self.slot = source.slot_name(MOVE)
@@ -40,41 +40,44 @@ class Sides:
         self.read_tables()
 
     def read_tables(self) -> None:
-        """Learn which tables each side has now."""
+        """Refresh the list of tables on each side."""
         self.there = self.left_out.others(tables_of(self.source))
         self.here = self.left_out.others(tables_of(self.target))
 
     def check_losses(self, hint: str = "") -> None:
-        """Print the accepted losses that are new. Raises LossError for any other."""
+        """Print newly found losses that the user has accepted. Raises LossError if any loss is not accepted."""
         self.losses.check(hint)
         for loss in self.losses.accepted[self._told :]:
             self.say(f"Left out: {loss.what}.")
         self._told = len(self.losses.accepted)
 
     def recall(self, name: str) -> str:
-        """What an earlier command has noted by `remember`, or nothing."""
+        """Return the value that an earlier command stored with `remember`, or ""."""
         return str(self.target.value("SELECT current_setting(%s, true)", [f"{MOVE}.{name}"]) or "")
 
     def remember(self, name: str, value: str) -> None:
-        """Note something that outlasts the move, as a setting of the database here."""
+        """Store a value as a setting of the cluster's database, so that it outlives the migration."""
         database = quote_identifier(self.target.connection.info.dbname)
         written = quote_literal(value) if value else "DEFAULT"
         self.target.rows(f"ALTER DATABASE {database} SET {MOVE}.{name} = {written}")
         self.target.rows("SELECT set_config(%s, %s, false)", [f"{MOVE}.{name}", value])
 
     def moving(self) -> dict[str, Table]:
-        """The source's tables that move. Later commands leave the same ones out. Raises: 42P01 if one is not here."""
+        """Return the source tables to migrate, and store the exclusions for later commands.
+
+        Raises: 42P01 if one of the tables does not exist on the cluster.
+        """
         missing = frozenset(self.there.keys() - self.here.keys())
         if missing and not self.skip_errors:
-            hint = "Create it here and run the move again, or leave it behind with --exclude-table."
-            raise QueryError(f"table {listed(sorted(missing))} of the source is not here", "42P01", hint=hint)
+            hint = "Create it on the cluster and run the migration again, or skip it with --exclude-table."
+            raise QueryError(f"table {listed(sorted(missing))} does not exist on the cluster", "42P01", hint=hint)
         if self.left_out != self._stored:
             self.remember("left_out", self.left_out.encoded())
             self._stored = self.left_out
         return {name: table for name, table in self.there.items() if name in self.here}
 
     def published(self) -> dict[str, set[str]]:
-        """The publications of the move that each table of the source is in."""
+        """Return, for each source table, the migration's publications that contain it."""
         found = defaultdict(set)
         query = f"SELECT schemaname, tablename, pubname FROM pg_publication_tables WHERE pubname ~ '^{MOVE}'"
         for schema, name, publication in self.source.rows(query):
@@ -87,7 +90,7 @@ class Sides:
         return [name for name in wanted if name in present]
 
     def set_sequences(self, origin: Server, goal: Server) -> int:
-        """Let the sequences go on where those of the other side are, and return their number."""
+        """Copy the current sequence values from `origin` to `goal`, and return the number of sequences."""
         names = self._of_both(origin, goal, "S")
         for first in range(0, len(names), _SEQUENCES_AT_ONCE):
             some = names[first : first + _SEQUENCES_AT_ONCE]
@@ -99,7 +102,10 @@ class Sides:
         return len(names)
 
     def refresh_views(self, origin: Server, goal: Server) -> None:
-        """Materialized views are not replicated. One that reads a younger one succeeds in a later round."""
+        """Refresh the materialized views, which are not replicated.
+
+        A view that depends on a newer view fails at first and succeeds in a later pass.
+        """
         left = self._of_both(origin, goal, "m", "relispopulated")
         as_usual = "SET LOCAL search_path = DEFAULT; SET LOCAL timezone = DEFAULT; SET LOCAL row_security = on"
         while left:
@@ -111,17 +117,20 @@ class Sides:
                     failures[name] = error.message
             if len(failures) == len(left):
                 for name, why in failures.items():
-                    self.losses.add("views", f"materialized view {name} is not refreshed: {why}")
+                    self.losses.add("views", f"materialized view {name} could not be refreshed: {why}")
                 return
             left = list(failures)
 
 
 def only(tables: Collection[str]) -> str:
-    """Tables without their children, as a publication lists them."""
+    """Format a table list for a publication, excluding child tables."""
     return ", ".join(f"ONLY {name}" for name in tables)
 
 
 def unsubscription(name: str) -> str:
-    """Statements that drop a subscription in one transaction. They need no connection, and leave its slot."""
+    """Return statements that drop a subscription in one transaction.
+
+    They do not connect to the publisher, so they leave its slot in place.
+    """
     alter = f"ALTER SUBSCRIPTION {name}"
     return f"{alter} DISABLE; {alter} SET (slot_name = NONE); DROP SUBSCRIPTION {name}"

@@ -1,7 +1,7 @@
-"""What the source has changed since the last comparison, as a slot of its own tells it.
+"""Reads the source's changes since the last comparison from a dedicated replication slot.
 
-The plug-in is test_decoding, because it needs no publication. So it also tells of the changes that the subscription
-never gets, such as the updates of a table without a replica identity.
+The slot uses the test_decoding plugin, which needs no publication. It therefore also reports changes that the
+subscription never receives, such as updates to a table without a replica identity.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.sql.catalog.quoting import quote_literal, quote_qualified
 
 PLUGIN: Final = "test_decoding"
 KEYS_MAX: Final = 1_000_000
-"""A table with more changed rows is compared whole."""
+"""A table with more changed rows than this is compared in full."""
 
 _NAME: Final = r'(?:"[^"]*+")++|\w++'
 _TABLE: Final = re.compile(rf"({_NAME})\.({_NAME})")
@@ -31,24 +31,24 @@ _WORDS: Final = {"null": None, "true": "t", "false": "f"}
 
 
 class Snapshot(NamedTuple):
-    """The transactions that a reader of the source has seen."""
+    """A snapshot on the source, which determines the transactions that are visible to a reader."""
 
     end: int
     running: frozenset[int]
 
     @classmethod
     def of(cls, text: str) -> Snapshot:
-        """From the text of a pg_snapshot."""
+        """Parse the text form of a pg_snapshot."""
         _, end, running = text.split(":")
         return cls(int(end), frozenset(int(one) % 2**32 for one in running.split(",") if one))
 
     def sees(self, transaction: int) -> bool:
-        """The log has only the lower 32 bits of a transaction's number."""
+        """Whether a transaction is visible. The WAL has only the low 32 bits of a transaction ID."""
         return 0 < (self.end - transaction) % 2**32 < 2**31 and transaction not in self.running
 
 
 class Change(NamedTuple):
-    """One line of the plug-in."""
+    """One line of the plugin's output."""
 
     tables: list[str]
     action: str
@@ -57,9 +57,9 @@ class Change(NamedTuple):
 
 
 def parse(line: str) -> Change:
-    """A change of rows. An old row lacks its NULLs, and is empty if the log does not have it."""
+    """Parse a row change. The old row omits its NULL columns, and is empty if it was not logged."""
     head = _HEAD.match(line)
-    assert head is not None, "other lines are not asked for"
+    assert head is not None, "the query selects no other lines"
     old: dict[str, str | None] = {}
     new: dict[str, str | None] = {}
     row = old if head[2] == "DELETE" else new
@@ -80,16 +80,16 @@ def _unquoted(name: str) -> str:
 
 @dataclass(slots=True)
 class TableChanges:
-    """What some transactions have done to one table."""
+    """The changes that a set of transactions made to one table."""
 
     keys: set[tuple[str, ...]] = field(default_factory=set)
     growth: dict[int, int] = field(default_factory=dict)
-    """For a table without a key: what each transaction has added to its digest, in the order of the commits."""
+    """For a table without a key, the amount that each transaction added to its digest, in commit order."""
     unknown: bool = False
-    """Whether rows have changed that neither of them tells."""
+    """Whether there are changes that neither `keys` nor `growth` accounts for."""
 
     def add(self, table: Table, transaction: int, change: Change) -> None:
-        """Note a change."""
+        """Record a change."""
         _, action, old, new = change
         if action == "TRUNCATE" or len(self.keys) + len(self.growth) > KEYS_MAX:
             self.unknown = True
@@ -98,7 +98,7 @@ class TableChanges:
                 values = tuple(value for column in key.columns if (value := row.get(column.name)) is not None)
                 self.keys.add(values)
                 self.unknown |= len(values) < len(key.columns)
-            self.unknown |= not (old or new)  # the table has had another identity meanwhile
+            self.unknown |= not (old or new)  # the table had a different replica identity at the time
         elif action == "INSERT" or table.identity == "f":
             added = 0 if action == "DELETE" else hash_of(table.written, new)
             removed = 0 if action == "INSERT" else hash_of(table.written, old)
@@ -108,16 +108,16 @@ class TableChanges:
 
 
 class SourceChanges:
-    """The slot's changes by their tables, divided by a snapshot."""
+    """The slot's changes by table, split into those that a snapshot sees (`seen`) and those after it (`later`)."""
 
     def __init__(self) -> None:
         self.seen: dict[str, TableChanges] = defaultdict(TableChanges)
         self.later: dict[str, TableChanges] = defaultdict(TableChanges)
         self.position = ""
-        """The snapshot sees all commits up to here."""
+        """The LSN up to which the snapshot sees every commit."""
 
     def read(self, source: Connection, slot: str, tables: Mapping[str, Table], last: Snapshot, now: Snapshot) -> None:
-        """Take all that the `last` comparison has not seen. The slot stays where it is."""
+        """Read all changes that are not visible in the `last` snapshot, without advancing the slot."""
         query = f"""COPY (SELECT lsn, xid, data FROM pg_logical_slot_peek_changes({quote_literal(slot)}, NULL, NULL)
             WHERE data LIKE 'table %' OR data LIKE 'COMMIT%') TO STDOUT"""
         sees_all = True

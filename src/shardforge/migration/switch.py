@@ -1,4 +1,7 @@
-"""`--finish`. One transaction here ends the move; whatever fails before it leaves the move under way."""
+"""Implements `--finish`, the cutover.
+
+A single transaction on the cluster completes the migration. Any failure before it leaves the migration in progress.
+"""
 
 from __future__ import annotations
 
@@ -19,46 +22,49 @@ from shardforge.migration.way_back import RETURNED, WayBack
 from shardforge.sql.catalog.replication.moves import INSERTS, MOVE, comparison_slot
 
 LOCK_SECONDS: Final = 5
-STAY: Final = "The application must not switch. It can go on at the source."
-UNSURE: Final = "The application must not switch yet, and its writes must stay stopped. Run --finish again."
-GO: Final = "The application may switch to ShardForge all the same: its data is complete. Run the command again."
+STAY: Final = "The application must not switch. It can resume on the source."
+UNSURE: Final = "The application must not switch yet, and its writes must remain stopped. Run --finish again."
+GO: Final = "The data is complete, so the application may switch to ShardForge anyway. Run the command again."
 
 
 class Switch:
-    """The end of a move."""
+    """Performs the cutover."""
 
     def __init__(self, sides: Sides, verdict: Callable[[str], None]) -> None:
-        """`verdict` gets what the user is to be told if something fails from then on."""
+        """`verdict` is called with the advice to print if the command fails at any later point."""
         self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
         self._verdict, self._has_ended = verdict, False
 
     def finish(self, again: Collection[str], reverse_dsn: str | None) -> None:
-        """Prove both sides equal and unsubscribe. With `reverse_dsn`, let the source follow the cluster."""
+        """Verify that both sides are equal and drop the subscription.
+
+        With `reverse_dsn`, also start replicating from the cluster to the source.
+        """
         try:
             if self._target.subscribes(MOVE):
                 self._switch(again, reverse_dsn)
             else:
                 check_finished(self._sides)
                 self._note_end()
-                self._say("The move was finished before, so nothing is compared.")
+                self._say("The migration was already finished, so the databases are not compared.")
                 if reverse_dsn:
                     WayBack(self._sides).open_later(reverse_dsn)
         finally:
             if self._has_ended:
                 self._tidy()
-        self._sides.check_losses("The move is ended.")
+        self._sides.check_losses("The migration is finished.")
 
     def _switch(self, again: Collection[str], reverse_dsn: str | None) -> None:
         self._verdict(STAY)
         tables, way_back = self._sides.moving(), WayBack(self._sides)
-        way_back.close()  # of a switch that was interrupted
-        self._target.rows(workspace.CREATE)  # an earlier release has made less of it
+        way_back.close()  # left by an interrupted cutover
+        self._target.rows(workspace.CREATE)  # an earlier release created only part of the workspace
         drift.report_changes(self._sides)
-        self._sides.check_losses("Make the same changes here.")
+        self._sides.check_losses("Make the same changes on the cluster.")
         with way_back.opened(reverse_dsn) if reverse_dsn else nullcontext():
             comparison = self._compare(tables, again)
             large_objects.mirror(self._sides, self._source, self._target, at_rest=True)
-            self._sides.check_losses("The move is not ended.")
+            self._sides.check_losses("The migration is not finished.")
             sequences = self._sides.set_sequences(self._source, self._target)
             if reverse_dsn:
                 way_back.keep_changes()
@@ -72,7 +78,7 @@ class Switch:
         self._verdict(GO)
 
     def _tidy(self) -> None:
-        """Do what need not keep the application waiting."""
+        """Do the remaining work that the application does not have to wait for."""
         for slot in (comparison_slot(self._sides.slot), self._sides.slot):
             self._source.drop_slot(slot)
         self._source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")
@@ -82,13 +88,13 @@ class Switch:
         sides = self._sides
         comparison = Comparison(sides, Progress(sides, BRIEF_SECONDS))
         if not comparison.has_slot:
-            self._say("No earlier comparison is kept, so all rows are read.")
+            self._say("No earlier comparison is available, so all rows will be read.")
         if wrong := comparison.run(tables, at_rest=True):
             published = sides.published()
             followed = {name: wrong[name] for name in wrong if published[name] == {MOVE} and name not in again}
-            hint = "Stop all that writes to either side. If a table still differs, add --copy-again TABLE."
+            hint = "Stop all writes to both sides. If a table still differs, add --copy-again TABLE."
             rows.refuse_differences(followed, hint)
-            comparison.check_rest(tables)  # the subscription would apply again what the copy has
+            comparison.check_rest(tables)  # otherwise the subscription would reapply changes that the copy includes
             for name in wrong:
                 self._say(f"Copying {name} again.")
                 rows.copy_again(self._source.connection, self._target.connection, tables[name])
@@ -105,17 +111,19 @@ class Switch:
                 connection.execute(unsubscription(MOVE).encode())
                 self._verdict(UNSURE)
         except psycopg.errors.LockNotAvailable:
-            hint = "End it, and run --finish again. pg_stat_activity shows it."
+            hint = "Find it in pg_stat_activity, end it, and run --finish again."
             raise QueryError("an open transaction in the cluster has locked a table", "55P03", hint=hint) from None
         self._note_end()
 
 
 def check_finished(sides: Sides) -> None:
-    """Raises: 55000 unless the cluster is the side that has the application's data."""
+    """Raise 55000 unless the migration is finished, so that the cluster holds the application's current data."""
     if sides.target.subscribes(MOVE):
-        raise QueryError("the move is not finished", "55000", hint="Run --finish first.")
+        raise QueryError("the migration is not finished", "55000", hint="Run --finish first.")
     if not sides.there.keys() & sides.here.keys():
-        raise QueryError("no move of this database has begun", "55000", hint="Run the command without this option.")
+        raise QueryError(
+            "no migration of this database has started", "55000", hint="Run the command without this option."
+        )
     if workspace.exists(sides.target) or sides.recall(RETURNED):
-        what = "the application has gone back" if sides.recall(RETURNED) else "the move was given up"
-        raise QueryError(what, "55000", hint="To move again, drop the database here and begin anew.")
+        what = "the migration was rolled back" if sides.recall(RETURNED) else "the migration was abandoned"
+        raise QueryError(what, "55000", hint="To migrate again, first drop the database on the cluster.")

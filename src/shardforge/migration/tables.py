@@ -1,4 +1,4 @@
-"""The tables of a database that hold rows, and how their rows are identified."""
+"""Reads the tables of a database from its catalog, with their columns, keys and replica identities."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from shardforge.sql.catalog.replication.moves import INSERTS, MOVE
 UNDUMPED: Final = """
     SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid
     WHERE classid = 'pg_class'::regclass AND deptype = 'e' AND (objid = ANY (extconfig)) IS NOT TRUE"""
-"""The members of extensions whose contents only their scripts make."""
+"""The extension members whose contents are not dumped, and come only from the extension's script."""
 RELATIONS: Final = (
     "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
     f" WHERE n.nspname !~ '^pg_' AND n.nspname NOT IN ('information_schema', '{MOVE}')"
     f" AND c.oid NOT IN ({UNDUMPED})"
 )
-"""The relations with the data of users, as the end of a query."""
+"""The FROM and WHERE clauses that select the relations with user data."""
 SENDS_GENERATED_SINCE: Final = 18
 _TABLES: Final = f"""
     SELECT c.oid, nspname, relname, relfilenode, relpersistence = 'p', relreplident, relhasrules
@@ -55,17 +55,17 @@ class Key(NamedTuple):
     name: str
     columns: tuple[Column, ...]
     operators: tuple[str, ...]
-    """The equality of each column. That of an extension's type lies outside the search path."""
+    """The equality operator of each column, qualified because an extension's operators are not on the search path."""
     primary: bool
     chosen: bool
-    """Whether REPLICA IDENTITY USING INDEX has named it."""
+    """Whether it was selected with REPLICA IDENTITY USING INDEX."""
 
 
 class Table(NamedTuple):
     """A table or a partition."""
 
     name: str
-    """With its schema, as SQL."""
+    """The schema-qualified, quoted name."""
     oid: int
     storage: int
     logged: bool
@@ -74,15 +74,15 @@ class Table(NamedTuple):
     identity: str
     """pg_class.relreplident."""
     can_be_full: bool
-    """Whether REPLICA IDENTITY FULL can be published. With a virtual column, the source would refuse updates."""
+    """Whether REPLICA IDENTITY FULL can be published. With a virtual column, the source would reject updates."""
     skips_conflicts: bool
     """Whether it allows ON CONFLICT DO NOTHING."""
     can_be_logged: bool = True
-    """SET LOGGED is refused while one of its foreign keys names another unlogged table."""
+    """SET LOGGED is rejected while one of the table's foreign keys references another unlogged table."""
 
     @property
     def key(self) -> Key | None:
-        """The key that the log has for each changed row."""
+        """The key that the WAL records for each changed row."""
         logged = (key for key in self.keys if {"d": key.primary, "i": key.chosen, "f": True}.get(self.identity))
         return next(logged, None)
 
@@ -93,7 +93,7 @@ class Table(NamedTuple):
 
     @property
     def publication(self) -> str | None:
-        """The publication for its changes; None if it is copied at the switch."""
+        """The publication for its changes, or None if it is copied at the cutover."""
         if not self.logged:
             return None
         return MOVE if self.identified else INSERTS if self.skips_conflicts else None
@@ -105,7 +105,7 @@ class Table(NamedTuple):
 
 
 def tables_of(server: Server) -> dict[str, Table]:
-    """The tables of users, by their names."""
+    """Return the user tables by name."""
     tables = server.rows(_TABLES)
     oids, schemas = [row[0] for row in tables], dict(server.rows(_CLASSES))
     sent = ("", "s") if server.version >= SENDS_GENERATED_SINCE else ("",)
@@ -140,13 +140,13 @@ def tables_of(server: Server) -> dict[str, Table]:
 
 
 def relations_of(server: Server, condition: str) -> dict[str, int]:
-    """The names and oids of the relations of users that meet a condition on pg_class c, the oldest first."""
+    """Return the names and OIDs of the user relations that satisfy a condition on `pg_class c`, oldest first."""
     rows = server.rows(f"SELECT nspname, relname, c.oid FROM {RELATIONS} AND ({condition}) ORDER BY c.oid")
     return {quote_qualified(schema, name): oid for schema, name, oid in rows}
 
 
 def with_descendants(oids: Iterable[int], edges: list[tuple[int, int]]) -> set[int]:
-    """Some relations, and all that pairs of a parent and a child lead to."""
+    """Return `oids` and all their descendants, given the (parent, child) pairs in `edges`."""
     found = set(oids)
     while more := {child for parent, child in edges if parent in found} - found:
         found |= more

@@ -1,4 +1,7 @@
-"""`--check` tries what a move will need. The definitions and some rows go into a node in memory."""
+"""Implements `--check`, which tests the prerequisites of a migration.
+
+The schema and a sample of the rows are loaded into a temporary in-memory node.
+"""
 
 from __future__ import annotations
 
@@ -22,17 +25,17 @@ SAMPLE_ROWS: Final = 100
 
 
 class Trial:
-    """The findings of one check."""
+    """Collects the findings of one `--check` run."""
 
     def __init__(self, source: Server, left_out: Selection) -> None:
         self._source, self._left_out = source, left_out
         self._tables = left_out.others(tables_of(source))
         self.found = [*obstacles.of_server(source), *obstacles.of_tables(source, self._tables, left_out)]
         self.wanted = self.made = 0
-        """How many roles and objects the source has, and how many of them can be made."""
+        """The number of roles and objects on the source, and the number that could be created."""
 
     def try_definitions(self, scratch: Server, cluster: Server | None, pg_dump: Path | None, *, skips: bool) -> None:
-        """Make the database in an empty node. `skips`: what cannot be made does not block the move."""
+        """Create the database on an empty node. With `skips`, an object that cannot be created is not blocking."""
         source, name = self._source, self._source.connection.info.dbname
         name = f"{name[:50]}_trial" if database.exists(scratch, name) else name
         of_locale = database.create(source, scratch, name, anyhow=True)
@@ -62,16 +65,16 @@ class Trial:
                     converted = "count(convert_to(ROW(t.*)::text, 'UTF8'))"
                     source.connection.execute(f"SELECT {converted} FROM ONLY {table.name} t".encode())
                 with trial.connection.transaction(force_rollback=True):
-                    rows.empty(trial.connection, table)  # the script of an extension may have filled it
+                    rows.empty(trial.connection, table)  # an extension's script may have filled it
                     rows.copy(source.connection, trial.connection, table, f"LIMIT {SAMPLE_ROWS}")
             except psycopg.Error as error:
                 why = f"its rows cannot be copied: {reason_of(error)}"
                 if error.sqlstate in ("42883", "42P01", "42704"):
-                    why += ". A function that its checks or indexes call needs ALTER FUNCTION ... SET search_path"
+                    why += ". A function used by its checks or indexes needs ALTER FUNCTION ... SET search_path"
                 yield Finding(f"table {table.name}", why)
 
     def try_cluster(self, cluster: Server, name: str, *, data_only: bool) -> None:
-        """Try the cluster's connection to the source, and look at the database of that name if it is there."""
+        """Test the cluster's connection to the source, and check the database `name` if it already exists."""
         self.found += obstacles.of_cluster(self._source, cluster)
         if database.exists(cluster, name):
             with closing(database.connect(cluster, name)) as target:
@@ -81,9 +84,12 @@ class Trial:
         self.found += obstacles.of_other_moves(self._source)
 
     def try_way_back(self, dsn: str | None, *, needed: bool) -> None:
-        """Let the source connect to the cluster as a subscriber."""
+        """Test that the source can connect to the cluster as a subscriber."""
         if why := obstacles.subscription_refusal(self._source, dsn):
-            self.found.append(Finding("the way back", f"{why}. {NEEDS}", blocks=needed))
+            self.found.append(Finding("rollback", f"{why}. {NEEDS}", blocks=needed))
         if self._source.value("SHOW max_logical_replication_workers") == "0":
-            why, remedy = "the source starts no subscribers", "ALTER SYSTEM SET max_logical_replication_workers = 4"
-            self.found.append(Finding("the way back", why, remedy, blocks=needed))
+            why, remedy = (
+                "the source cannot start replication workers",
+                "ALTER SYSTEM SET max_logical_replication_workers = 4",
+            )
+            self.found.append(Finding("rollback", why, remedy, blocks=needed))

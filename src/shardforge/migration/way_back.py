@@ -1,4 +1,7 @@
-"""`--reverse` lets the old database follow the cluster, and `--back` gives it the application again."""
+"""Implements rollback of a migration.
+
+`--reverse` replicates the cluster's changes to the old database, and `--back` returns the application to it.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +19,22 @@ from shardforge.migration.servers import BRIEF_SECONDS, POLL_SECONDS, reason_of
 from shardforge.migration.sides import Sides, only, unsubscription
 
 REVERSE: Final = "shardforge_reverse"
-"""The publication here, and the subscription at the source."""
+"""The name of the publication on the cluster and of the subscription on the source."""
 RETURNED: Final = "returned"
-"""Is remembered after `--back`, so that no later command overwrites the old database."""
+"""The name of the flag that `--back` stores, so that no later command overwrites the old database."""
 NEEDS: Final = (
-    "The source's user must be a superuser, or from PostgreSQL 16 on a member of pg_create_subscription."
-    " --reverse-dsn says how the source reaches the cluster, with the paths of its own machine"
+    "The source user must be a superuser or, from PostgreSQL 16, a member of pg_create_subscription."
+    " Use --reverse-dsn to specify how the source connects to the cluster, with file paths on the source's machine"
 )
-STAY: Final = "The application must not switch back. It can go on at the cluster."
-GO: Final = "The application may switch back all the same: its data is complete. Run --back again."
+STAY: Final = "The application must not switch back. It can resume on the cluster."
+GO: Final = "The data is complete, so the application may switch back anyway. Run --back again."
 _SENDING: Final = """
     SELECT active, confirmed_flush_lsn, greatest(confirmed_flush_lsn, flush_lsn) >= %s::pg_lsn
     FROM pg_replication_slots LEFT JOIN pg_stat_replication ON pid = active_pid WHERE slot_name = %s"""
 
 
 class WayBack:
-    """The subscription of the old database."""
+    """Manages the reverse subscription, through which the old database replicates from the cluster."""
 
     def __init__(self, sides: Sides) -> None:
         self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
@@ -40,7 +43,10 @@ class WayBack:
 
     @contextmanager
     def opened(self, dsn: str) -> Iterator[None]:
-        """Subscribe before a block, which makes the slot, and follow after it. A failure removes all of that."""
+        """Create a disabled subscription on entry, and enable it on exit. The `with` body must create the slot.
+
+        On failure, the subscription, slot and publication are removed.
+        """
         here = [self._sides.here[name] for name in self._tables if self._sides.here[name].logged]
         tables = f"FOR TABLE {only([table.name for table in here])}" if here else ""
         whole = "".join(f"ALTER TABLE {table.name} REPLICA IDENTITY FULL; " for table in here if not table.identified)
@@ -50,13 +56,13 @@ class WayBack:
             yield
             self._source.rows(f"ALTER SUBSCRIPTION {REVERSE} ENABLE")
         except BaseException:
-            self._target.drop_slot(self._slot)  # also if the source is away
+            self._target.drop_slot(self._slot)  # first, in case the source is unreachable
             self.close()
             raise
-        self._say("The old database follows this cluster.")
+        self._say("The old database is replicating from this cluster.")
 
     def _subscribe(self, dsn: str) -> None:
-        """The source connects at once. It is not asked twice, because writes may stand meanwhile."""
+        """Create the subscription, which connects immediately. There is no retry, because writes may be stopped."""
         literal = self._source.connection_literal(dsn)
         try:
             self._source.connection.execute(
@@ -64,17 +70,20 @@ class WayBack:
                 f" WITH (enabled = false, create_slot = false, copy_data = false, slot_name = {self._slot})".encode()
             )
         except psycopg.Error as error:
-            message, hint = f"the source cannot follow the cluster: {reason_of(error)}", f"{NEEDS}. Or omit --reverse."
+            message, hint = (
+                f"the source cannot subscribe to the cluster: {reason_of(error)}",
+                f"{NEEDS}. Or omit --reverse.",
+            )
             raise QueryError(message, error.sqlstate or "08006", hint=hint) from None
 
     def keep_changes(self) -> None:
-        """Make the slot, while both sides are equal."""
+        """Create the slot. Both sides must be equal at this point."""
         self._target.rows("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self._slot])
 
     def open_later(self, dsn: str) -> None:
-        """Let the source follow a cluster that has been written to since the switch."""
+        """Start reverse replication when the cluster may already have been written to since the cutover."""
         if self._is_open():
-            self._say("The old database follows this cluster.")
+            self._say("The old database is replicating from this cluster.")
             return
         self.close()
         with self.opened(dsn), self._target.connect(replication="database") as reader:
@@ -82,7 +91,7 @@ class WayBack:
             reader.execute(f"CREATE_REPLICATION_SLOT {self._slot} LOGICAL pgoutput USE_SNAPSHOT".encode())
             logged = [table for table in self._tables.values() if table.logged]
             for name in rows.differing(self._source.connection, reader, logged, self._say):
-                self._say(f"Copying {name} back: it has changed since the switch.")
+                self._say(f"Copying {name} back, because it has changed since the cutover.")
                 rows.copy_again(reader, self._source.connection, self._tables[name])
 
     def _is_open(self) -> bool:
@@ -90,30 +99,30 @@ class WayBack:
         return bool(self._source.value(enabled, [self._slot])) and self._target.has_slot(self._slot)
 
     def close(self) -> None:
-        """Remove whatever is there of it."""
+        """Remove the subscription, slot and publication, if they exist."""
         if self._source.subscribes(REVERSE):
             self._source.rows(unsubscription(REVERSE))
         self._target.drop_slot(self._slot)
         self._target.rows(f"DROP PUBLICATION IF EXISTS {REVERSE}")
 
     def compare(self, again: Collection[str]) -> None:
-        """Prove that the old database has all rows, and set its sequences. `again`: tables that may be overwritten."""
+        """Verify that the old database has all rows, and set its sequences. Tables in `again` may be overwritten."""
         sides, source, target = self._sides, self._source, self._target
         if (missing := sorted(sides.here.keys() - sides.there.keys())) and not sides.skip_errors:
-            hint = "Create it there and add --copy-again TABLE, or leave it behind with --skip-errors."
+            hint = "Create it there and add --copy-again TABLE, or skip it with --skip-errors."
             raise QueryError(f"the old database has no table {listed(missing)}", "42P01", hint=hint)
         drift.report_additions(sides)
         sides.check_losses("Create it there.")
         follows = self._is_open() and self._catch_up()
         if not follows:
-            self._say("The old database does not follow this cluster. If it should, its log says why.")
+            self._say("The old database is not replicating from this cluster. If it should be, check its log.")
         tables = {name: sides.here[name] for name in self._tables}
         wrong = rows.differing(source.connection, target.connection, tables.values(), self._say)
         allowed = {*again, *(name for name, table in tables.items() if follows and not table.logged)}
-        hint = "Stop all that writes to either side. --back --copy-again TABLE replaces the old database's rows."
+        hint = "Stop all writes to both sides. --back --copy-again TABLE replaces the old database's rows."
         rows.refuse_differences({name: wrong[name] for name in wrong if name not in allowed}, hint)
         if not follows:
-            self.close()  # it might wake up, and apply again what a copy has
+            self.close()  # otherwise it might resume and reapply changes that a copy includes
         for name in wrong:
             self._say(f"Copying {name} back.")
             rows.copy_again(target.connection, source.connection, tables[name])
@@ -126,16 +135,19 @@ class WayBack:
         self._say(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
 
     def hand_over(self) -> None:
-        """Unsubscribe after `compare`. It may be repeated."""
+        """Drop the subscription after `compare`. Idempotent."""
         self.close()
         if self._source.value("SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only'"):
-            self._say("Note: default_transaction_read_only is still on at the source.")
+            self._say("Note: default_transaction_read_only is still enabled on the source.")
         self._say("The application may switch back to PostgreSQL now.")
         self._sides.refresh_views(self._target, self._source)
         self._sides.check_losses()
 
     def _catch_up(self) -> bool:
-        """Wait until the source has all that is committed here. False: it stays away, or fails again and again."""
+        """Wait until the source has everything committed on the cluster.
+
+        Returns False if the subscriber stays disconnected or fails repeatedly.
+        """
         position = self._target.value("SELECT pg_current_wal_lsn()::text")
         away_since: dict[str, float] = {}
         said_at = time.monotonic()

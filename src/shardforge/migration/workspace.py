@@ -1,6 +1,9 @@
-"""The schema in which a move keeps its state in the cluster, and the triggers that note changes there.
+"""Manages the migration's state schema on the cluster, and the triggers that track changes there.
 
-A slot of the cluster would tell those changes only after a scan of all tables, which the switch must not wait for.
+A table is *disturbed* if anything other than the subscription may have written to it since the last comparison.
+
+Triggers are used instead of a replication slot on the cluster. A slot would report changes only after scanning all
+tables, and the cutover cannot wait for that.
 """
 
 from __future__ import annotations
@@ -55,24 +58,31 @@ _FIELD: Final = re.compile(r'[(,]((?:"[^"]*+")++|[^,)]*+)')
 
 
 class Proof(NamedTuple):
-    """A table was equal at both sides."""
+    """A record that a table was equal on both sides."""
 
     definitions: str
-    """A hash of its definitions and storages then."""
+    """A hash of the table's definition and relfilenode on both sides at that time."""
     ahead: int
-    """For a table without a key: what the transactions behind the source's snapshot had added to its digest here."""
+    """For a table without a key, what transactions after the source's snapshot had added to the cluster's digest."""
 
 
 def exists(target: Server) -> bool:
-    """Whether a move has begun, and was not finished. One that release 0.3.0 began has no such schema."""
+    """Whether a migration was started and not finished. Migrations started by release 0.3.0 have no such schema."""
     return bool(target.rows("SELECT FROM pg_namespace WHERE nspname = %s", [MOVE]))
 
 
 def remove(connection: Connection) -> None:
-    """End a move, in the connection's open transaction. Raises: 55000 after a write since the last comparison."""
-    connection.execute(DROP_TRIGGERS)  # it waits for the writers
+    """Remove the workspace in the connection's open transaction, ending the migration.
+
+    Raises: 55000 if a table was disturbed since the last comparison.
+    """
+    connection.execute(DROP_TRIGGERS)  # waits for concurrent writers
     if disturbed(connection):
-        raise QueryError("somebody writes to the tables here", "55000", hint="Stop that, and run --finish again.")
+        raise QueryError(
+            "another session has written to the cluster's tables",
+            "55000",
+            hint="Stop those writes, and run --finish again.",
+        )
     restore_checks(connection, of_domains=True)
     connection.execute(DROP)
 
@@ -81,14 +91,17 @@ def remove(connection: Connection) -> None:
 
 
 def postpone_checks(connection: Connection, tables: Collection[str]) -> None:
-    """Take the constraints that are NOT VALID out of the way of a copy."""
+    """Drop the NOT VALID constraints so that they cannot fail a copy, and save them for `restore_checks`."""
     with connection.transaction():
         for check in drop_unproved_checks(connection, tables):
             connection.execute(f"INSERT INTO {MOVE}.checks VALUES (%s, %s)", check)
 
 
 def restore_checks(connection: Connection, *, of_domains: bool) -> None:
-    """Add them again. Those of domains wait for the switch, because an update here assigns all columns of its row."""
+    """Recreate the saved constraints.
+
+    Domain constraints are restored only at the cutover, because a replicated update assigns every column of its row.
+    """
     with connection.transaction():
         taken = f"DELETE FROM {MOVE}.checks WHERE %s OR NOT of_domain RETURNING statements"
         for (statements,) in connection.execute(taken, [of_domains]).fetchall():
@@ -99,12 +112,12 @@ def restore_checks(connection: Connection, *, of_domains: bool) -> None:
 
 
 def watch(target: Server, tables: Mapping[str, Table]) -> None:
-    """Give these tables of the source their triggers here. One that has lacked any counts as disturbed."""
+    """Create the tracking triggers for these tables on the cluster. A table that lacked any is marked as disturbed."""
     present: dict[int, set[str]] = defaultdict(set)
     for oid, name in target.rows("SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled = 'A'"):
         present[oid].add(name)
     here, upwards = relations_of(target, "relkind IN ('r', 'p')"), "SELECT inhrelid, inhparent FROM pg_inherits"
-    # A statement fires only the triggers of the table that it names, which may be an ancestor.
+    # A statement fires only the triggers of the table that it names, which can be an ancestor.
     watched = with_descendants((here[name] for name in tables), target.rows(upwards))
     work = []
     for name, oid in here.items():
@@ -116,25 +129,25 @@ def watch(target: Server, tables: Mapping[str, Table]) -> None:
                 for trigger, text in wanted.items()
             )
             work.append(f"{made}INSERT INTO {MOVE}.disturbed VALUES ({oid})")
-    for statements in [_FUNCTIONS, *work] if work else ():  # one lock at a time cannot deadlock with the applier
+    for statements in [_FUNCTIONS, *work] if work else ():  # taking one lock at a time avoids deadlock with the applier
         target.rows(statements)
 
 
 def unwatch(target: Server, tables: Collection[str]) -> None:
-    """Drop the triggers of tables that are to be copied, which would keep all their rows."""
+    """Drop the triggers of tables that are about to be copied. Otherwise they would record every copied row."""
     watched = relations_of(target, f"c.oid IN (SELECT tgrelid FROM pg_trigger WHERE tgname ~ '^{MOVE}')")
     for name in watched.keys() & tables:
         target.rows("; ".join(f"DROP TRIGGER IF EXISTS {trigger} ON {name}" for trigger in _OF_KEYLESS))
 
 
 def disturbed(connection: Connection) -> set[int]:
-    """The tables that somebody else than the subscription may have written to since the last comparison."""
+    """Return the tables that anything but the subscription may have written to since the last comparison."""
     oids = [oid for (oid,) in connection.execute(f"SELECT DISTINCT relation FROM {MOVE}.disturbed")]
     return with_descendants(oids, connection.execute("SELECT inhparent, inhrelid FROM pg_inherits").fetchall())
 
 
 def growth(connection: Connection, tables: Mapping[str, Table], here: Mapping[str, Table]) -> Counter[int]:
-    """What the subscription has added to the digests of tables without a key, by their oids here."""
+    """Return what the subscription has added to the digest of each table without a key, by its OID on the cluster."""
     columns = {here[name].oid: ([one.name for one in here[name].columns], tables[name].written) for name in tables}
     found: Counter[int] = Counter()
     with connection.cursor().copy(f"COPY (SELECT relation, sign, unnest(texts) FROM {MOVE}.applied) TO STDOUT") as copy:
@@ -155,12 +168,12 @@ def _fields(record: str) -> list[str | None]:
 
 
 def proofs(connection: Connection) -> tuple[str, dict[str, Proof]]:
-    """The source's snapshot at the last comparison, and the tables that were equal then."""
+    """Return the source's snapshot from the last comparison, and the tables that were equal in it."""
     snapshot, text = connection.execute(f"SELECT snapshot, proofs FROM {MOVE}.compared").fetchone() or ("", "{}")
     return snapshot, {name: Proof(*proof) for name, proof in json.loads(text).items()}
 
 
 def store_proofs(connection: Connection, snapshot: str, found: Mapping[str, Proof]) -> None:
-    """Replace the proofs, and forget the changes that the connection's snapshot sees."""
+    """Replace the proofs, and delete the tracked changes that are visible in the connection's snapshot."""
     connection.execute(f"DELETE FROM {MOVE}.compared; DELETE FROM {MOVE}.applied; DELETE FROM {MOVE}.disturbed")
     connection.execute(f"INSERT INTO {MOVE}.compared VALUES (%s, %s)", [snapshot, json.dumps(found)])

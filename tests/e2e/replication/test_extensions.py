@@ -41,7 +41,7 @@ def test_an_extension_moves_with_its_version_rows_and_privileges(postgres, progr
     accepted = "--accept", "extension-data"
     checked = command("migrate", postgres.dsn, "--check", "--extension-directory", FOLDER, *accepted)
     assert not checked.returncode, checked.stdout + checked.stderr
-    assert re.search("desk.loan.*its rows do not move", checked.stdout)
+    assert re.search("desk.loan.*its rows are not migrated", checked.stdout)
     with EmbeddedClient(None, "shardforge", "", FOLDER) as node, closing(Server("the cluster", node.dsn)) as target:
         for step in (accepted, ("--finish",)):
             done = command("migrate", postgres.dsn, "--dsn", node.dsn, *step)

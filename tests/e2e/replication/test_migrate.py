@@ -86,7 +86,7 @@ def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh)
         old.execute(MEANWHILE)
         with psycopg.connect(target, autocommit=True) as new:
             new.execute("UPDATE shop.orders SET at = at + '1 s' WHERE id = 20")
-            assert "shop.orders: 21 rows there, 21 here" in typed(switch, programs, 2)
+            assert "shop.orders: 21 rows on the source, 21 on the cluster" in typed(switch, programs, 2)
             new.execute("UPDATE shop.orders SET at = at - interval '1 s' WHERE id = 20")
         assert "may switch" in typed([word for word in switch if word != "--reverse"], programs)
         assert not old.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots").fetchall()
@@ -107,7 +107,7 @@ def test_a_shop_moves_in_and_its_old_database_follows(postgres, programs, fresh)
     with psycopg.connect(source, autocommit=True) as old:
         assert old.execute("INSERT INTO shop.orders DEFAULT VALUES RETURNING id").fetchone() == (25,)
         assert "already rolled back" in typed([*back, "--copy-again", "*"], programs)
-        assert "has gone back" in typed(switch, programs, 2)
+        assert "was rolled back" in typed(switch, programs, 2)
         assert old.execute("SELECT max(id), (TABLE shop.total) FROM shop.orders").fetchone() == (25, 25)
 
 
@@ -121,7 +121,7 @@ def test_pgbench_moves_into_three_nodes_while_both_sides_fail(postgres, programs
             until(lambda: client.execute("SELECT FROM pg_stat_progress_copy").fetchall())
             first.kill()
             (lost := cluster.nodes[cluster.controller()]).kill()
-        assert "goes on where it was" in typed(move, programs)
+        assert "Resuming the migration" in typed(move, programs)
         lost.start()
         cluster.settle()
         history_grows(cluster.connect)

@@ -86,12 +86,12 @@ def test_rows_are_read_once_although_the_cluster_is_ahead_of_each_snapshot(postg
     monkeypatch.setattr(Progress, "catch_up", amid_writes)
     with moved(postgres, programs, TABLES) as sides:
         assert not comparison.Comparison(sides, Progress(sides)).run(sides.there)
-        with pytest.raises(QueryError, match="still writes"):
+        with pytest.raises(QueryError, match="still writing"):
             Switch(sides, print).finish((), None)
         monkeypatch.setattr(Progress, "catch_up", catch_up)
         with psycopg.connect(postgres.dsn) as late:
             late.execute("UPDATE parted SET n = 2")
-            with pytest.raises(QueryError, match=r"still writes to public\.part"):
+            with pytest.raises(QueryError, match=r"still writing to public\.part"):
                 Switch(sides, print).finish((), None)
         Switch(sides, print).finish((), None)
         assert sorted(read_whole) == sorted(sides.there)
@@ -125,7 +125,7 @@ def test_a_difference_since_the_last_comparison_is_found(postgres, programs):
         assert list(comparison.Comparison(sides, Progress(sides)).run(sides.there)) == ["public.history"]
         target.rows("DROP SUBSCRIPTION shardforge_migration")
         assert not source.rows(SLOTS)
-        with pytest.raises(QueryError, match="given up"):
+        with pytest.raises(QueryError, match="abandoned"):
             Switch(sides, print).finish((), None)
 
 
@@ -178,7 +178,7 @@ def test_an_owner_moves_by_the_statements_that_the_check_prints(postgres, progra
         old.execute("; ".join(remedies))
         accepted = "--accept", "passwords", "--accept", "settings"
         assert " ".join(accepted) in typed(*left_out, status=2)
-        assert "Note: the way back" in typed("--check", *left_out, *accepted)
+        assert "Note: rollback" in typed("--check", *left_out, *accepted)
         typed(*left_out, *accepted)
         old.execute("DELETE FROM tips; INSERT INTO tips VALUES (1), (2); DELETE FROM tips WHERE id = 1")
         with psycopg.connect(fresh.dsn, dbname="shop", autocommit=True) as new:
@@ -187,7 +187,7 @@ def test_an_owner_moves_by_the_statements_that_the_check_prints(postgres, progra
             assert "--copy-again" in typed(status=2)
             assert "2 of 3 tables are equal" in typed("--copy-again", "hidden")
             old.execute("UPDATE hidden SET n = 2 WHERE id = 2")
-            assert typed("--finish", "--reverse", status=2).endswith("It can go on at the source.\n")
+            assert typed("--finish", "--reverse", status=2).endswith("It can resume on the source.\n")
             assert not new.execute(f"{SLOTS} UNION SELECT pubname FROM pg_publication").fetchall()
             assert "Copying public.tips again" in typed("--finish")
             assert new.execute("SELECT count(*) FROM pg_constraint WHERE NOT convalidated").fetchone() == (2,)
@@ -228,12 +228,12 @@ def test_large_objects_and_later_definitions_arrive_or_fail_the_switch(postgres,
             CREATE FUNCTION noted() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
             CREATE EVENT TRIGGER noting ON sql_drop EXECUTE FUNCTION noted()""")
         said = typed("--finish", status=2)
-        assert (said.count("has changed at the source"), "event trigger noting" in said) == (11, True)
+        assert (said.count("has changed on the source"), "event trigger noting" in said) == (11, True)
         old.execute("DROP FUNCTION noted CASCADE; ALTER ROLE ann NOLOGIN")
         new.execute(changes)
         with psycopg.connect(postgres.dsn) as late:
             late.execute("SELECT lo_put(7, 0, 'open')")
-            assert "still writes to large objects" in typed("--finish", status=2)
+            assert "still writing to large objects" in typed("--finish", status=2)
         typed("--finish", "--reverse")
         assert new.execute(objects).fetchall() == old.execute(objects).fetchall()
 
@@ -259,5 +259,5 @@ def test_a_source_that_was_made_read_only_follows_and_takes_the_application_back
         old.execute("ALTER DATABASE shardforge SET default_transaction_read_only = on")
         typed("--finish", "--reverse")
         new.execute("INSERT INTO t DEFAULT VALUES")
-        assert "default_transaction_read_only is still on" in typed("--back")
+        assert "default_transaction_read_only is still enabled" in typed("--back")
         assert old.execute("SELECT max(id), nextval('t_id_seq') FROM t").fetchone() == (2, 3)

@@ -72,9 +72,9 @@ PLANNED = [
     "WITH gone AS (DELETE FROM people WHERE id = 0 RETURNING id) SELECT * FROM gone",
 ]
 NOT_COMPARED = {
-    "SELECT id FROM people ORDER BY random()": "the answer depends on chance",
-    "SELECT count(*) FROM pg_class": "the answer describes the server",
-    "TABLE carts": "it reads rows that have not followed: shop.carts",
+    "SELECT id FROM people ORDER BY random()": "the result is random",
+    "SELECT count(*) FROM pg_class": "the result describes the server",
+    "TABLE carts": "it reads rows that are not replicated: shop.carts",
 }
 PLANTED = """
 SET search_path = shop; DROP FUNCTION twice; DROP INDEX by_code, by_buyer; DROP VIEW cities;
@@ -158,7 +158,7 @@ def test_a_faithful_copy_has_no_findings_and_planted_differences_are_found(sourc
     assert summary.endswith("The application would notice 5 of them.\n"), summary
     assert failing == f"Fails (1 call): {FAILING}\n  42883: function twice(integer) does not exist"
     assert {one.splitlines()[0] for one in differing} == {
-        f"Answers otherwise (1 call): {text}" for text in (BY_NAME, CHANGING)
+        f"Different result (1 call): {text}" for text in (BY_NAME, CHANGING)
     }
     assert slow.startswith(f"Much slower (1 call): {SLOW}")
     assert slow.endswith("would help: CREATE INDEX by_code ON shop.orders USING btree (md5(initcap(code)))")
@@ -178,8 +178,8 @@ def test_a_copy_without_a_move_shows_its_other_locale_and_rows(source, fresh):
         application.execute("TABLE t; TABLE t; SELECT datctype FROM pg_database WHERE datname = current_database()")
     done = command("migrate", source.dsn, "--host", fresh.advertised, "--rehearse", logs_of(source)[2], "--json")
     assert [one["detail"] for one in json.loads(done.stdout)["findings"]] == [
-        "A row is ('0') at the source, and ('1') here. No equal digests were found for public.t.",
-        "A row is ('C') at the source, and ('C.UTF-8') here.",
+        "A row is ('0') on the source, and ('1') on the cluster. The rows of public.t could not be verified as equal.",
+        "A row is ('C') on the source, and ('C.UTF-8') on the cluster.",
     ]
 
 

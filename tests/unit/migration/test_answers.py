@@ -31,4 +31,6 @@ def test_what_counts(oid, there, here, ordered, differs):
 def test_a_long_value_is_shown_where_it_differs():
     old, new = (Answer([("a", oids.TEXT)], [("x" * 500 + end,)]) for end in "12")
     shown = "..." + "x" * 20
-    assert difference(old, new, ordered=True) == f"Row 1 is ('{shown}1') at the source, and ('{shown}2') here."
+    assert (
+        difference(old, new, ordered=True) == f"Row 1 is ('{shown}1') on the source, and ('{shown}2') on the cluster."
+    )

@@ -103,7 +103,7 @@ def test_a_large_object_that_is_overwritten_during_the_comparison_fails_the_swit
     with two_servers() as (source, target):
         source.rows("SELECT lo_from_bytea(7, 'a')")
         sides = Sides(source, target, lambda _: source.rows("SELECT lo_put(7, 0, 'b')"), Selection(), skip_errors=False)
-        with pytest.raises(QueryError, match="still writes to large objects"):
+        with pytest.raises(QueryError, match="still writing to large objects"):
             large_objects.mirror(sides, source, target, at_rest=True)
 
 

@@ -31,7 +31,7 @@ def test_a_source_may_be_away_for_longer_and_more_than_once():
     history, away = History(120), state("could not connect to the publisher")
     for now, seen in ((0, away), (100, away), (110, state(working=True)), (200, away), (300, away)):
         history.line(seen, now)
-    with pytest.raises(QueryError, match="again and again"):
+    with pytest.raises(QueryError, match="fails repeatedly"):
         history.line(away, 320)
 
 
@@ -46,7 +46,7 @@ def test_notes_of_one_cause_share_a_line():
     assert list(lines([*notes, Finding("x", "no")])) == [
         "Does not work: x: no.",
         "Note: a, b, c, d, e and 2 more: why.",
-        "  At the source:",
+        "  On the source:",
         *[f"    MEND {name};" for name in "abcdefg"],
     ]
 

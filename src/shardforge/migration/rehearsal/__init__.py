@@ -1,24 +1,24 @@
-"""`shardforge migrate --rehearse`: tries the statements of PostgreSQL's log at both sides of a move.
+"""Implements `shardforge migrate --rehearse`, which replays logged statements on both sides of a migration.
 
-    logs        the three formats of the log, as entries
-    sessions    what a logged session has set and prepared
-    workload    the kinds of statements, with samples of each
-    trees       walks over parse trees
-    identities  the role that a logged session really had
-    bodies      the names in a definition
-    traits      what a statement may do through the functions and views that it names
+    logs        parses the three formats of PostgreSQL's log
+    sessions    tracks the settings and prepared statements of a logged session
+    workload    groups statements into kinds, and keeps samples of each
+    trees       parse tree traversal
+    identities  determines the effective role of a logged session
+    bodies      extracts the names from a definition
+    traits      infers what a statement can do through the functions and views that it references
     sides       a read-only connection to one side
-    answers     when two answers are the same
-    ties        a query whose answer no longer depends on its plan
-    snapshots   the same data at both sides, while the source writes
-    speed       what is much slower, and the index that would help
-    trials      the verdict on one sample
-    rounds      the whole rehearsal
-    report      what the user is told
+    answers     compares query results
+    ties        rewrites a query so that its result does not depend on its plan
+    snapshots   takes snapshots of the same data on both sides while the source accepts writes
+    speed       detects much slower statements, and suggests indexes
+    trials      decides the verdict for one sample
+    rounds      drives the whole rehearsal
+    report      formats the report
 
-All samples first run on the newest data, where most agree. Only the others run again on equal snapshots, so the source
-keeps no snapshot for long.
+Every sample first runs on the latest data, where most results match. Only the remaining samples run again on matching
+snapshots, so the source never holds a snapshot for long.
 
-Invariant: a logged statement is sent alone, by the extended protocol, in a read-only transaction that is rolled back.
-Invariant: it runs or is planned only as its session's role, and only if it can reach no code that changes the role.
+Invariant: a logged statement is sent alone, over the extended protocol, in a read-only transaction that is rolled back.
+Invariant: it is run or planned only as its session's role, and only if it cannot reach code that changes the role.
 """

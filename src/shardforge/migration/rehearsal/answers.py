@@ -1,4 +1,4 @@
-"""What a server has answered, and how two answers differ."""
+"""Represents a server's result for a statement, and describes how two results differ."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardforge.sql.types import oids
 type Row = tuple[str | None, ...]
 
 _TOLERANCES: Final = {oids.FLOAT4: 1e-4, oids.FLOAT8: 1e-11}
-"""A sum depends on the order of its terms."""
+"""Relative tolerances for floats. A floating-point sum depends on the order of its terms."""
 _WITH_FLOATS: Final = frozenset({"json", "jsonb", "record", "double precision[]"})
 _LONG_FRACTION: Final = re.compile(r"(?<![\w.:])(?=[\d.]{15,22}(?![\d.]))\d+\.\d+")
 _OF_SERVER: Final = frozenset({"oid", "oid[]", "oidvector", "xid", "xid8", "cid", "tid"})
@@ -30,7 +30,7 @@ class Answer:
     """The rows of a statement as text, or its error."""
 
     columns: list[tuple[str, int]] = field(default_factory=list)
-    """The name and the type of each."""
+    """The name and type OID of each column."""
     rows: list[Row] = field(default_factory=list)
     is_whole: bool = True
     seconds: float = 0.0
@@ -39,25 +39,28 @@ class Answer:
 
     @property
     def heading(self) -> list[str]:
-        """The columns in words. The types of users and extensions have other oids at each side."""
+        """The names and types of the columns.
+
+        User and extension types are omitted, because their OIDs differ by side.
+        """
         return [f"{name} {_TYPE_NAMES.get(oid, '')}".strip() for name, oid in self.columns]
 
 
 def changed_columns(first: Answer, second: Answer) -> set[int]:
-    """The columns that have other values in a second run."""
+    """Return the columns whose values differ between two runs."""
     places = range(min(len(first.columns), len(second.columns)))
     return {at for at in places if Counter(row[at] for row in first.rows) != Counter(row[at] for row in second.rows)}
 
 
 def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collection[int] = ()) -> str:
-    """The first difference as a sentence; "" if there is none."""
+    """Describe the first difference in a sentence. Returns "" if the results match."""
     if len(there.columns) != len(here.columns):
-        return f"It has {len(there.columns)} columns at the source, and {len(here.columns)} here."
+        return f"It has {len(there.columns)} columns on the source, and {len(here.columns)} on the cluster."
     for old_column, new_column in zip(there.heading, here.heading, strict=True):
         if old_column != new_column:
-            return f'A column is "{old_column}" at the source, and "{new_column}" here.'
+            return f'A column is "{old_column}" on the source, and "{new_column}" on the cluster.'
     if len(there.rows) != len(here.rows):
-        return f"The number of rows is {len(there.rows):,} at the source, and {len(here.rows):,} here."
+        return f"The number of rows is {len(there.rows):,} on the source, and {len(here.rows):,} on the cluster."
     tolerances = {
         at: _TOLERANCES.get(oid, 0.0)
         for at, (_, oid) in enumerate(there.columns)
@@ -72,12 +75,15 @@ def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collectio
             which = f"Row {number}" if ordered else "A row"
             if len(shown) < len(old):
                 which += f" ({', '.join(there.columns[at][0] for at in shown)})"
-            return f"{which} is ({_excerpt(old, new, shown)}) at the source, and ({_excerpt(new, old, shown)}) here."
+            return (
+                f"{which} is ({_excerpt(old, new, shown)}) on the source,"
+                f" and ({_excerpt(new, old, shown)}) on the cluster."
+            )
     return ""
 
 
 def _rounded(answer: Answer) -> list[Row]:
-    """The rows without the last digits of the floating-point numbers inside their documents and arrays."""
+    """Return the rows with the floats inside JSON documents, records and arrays rounded."""
     places = {at for at, (_, oid) in enumerate(answer.columns) if _TYPE_NAMES.get(oid) in _WITH_FLOATS}
 
     def shortened(at: int, value: str | None) -> str | None:
@@ -87,7 +93,7 @@ def _rounded(answer: Answer) -> list[Row]:
 
 
 def _beyond(rows: list[Row], others: list[Row], tolerances: dict[int, float]) -> list[Row]:
-    """The rows that the others lack, in an order that rounding hardly changes."""
+    """Return the rows that are not in `others`, sorted so that rounding errors rarely affect the order."""
 
     def key(row: Row) -> tuple[list[str], list[float]]:
         exact = [repr(row[at]) for at, tolerance in tolerances.items() if not tolerance]
@@ -104,7 +110,7 @@ def _is_same(old: str | None, new: str | None, tolerance: float) -> bool:
 
 
 def _excerpt(row: Row, other: Row, places: Sequence[int]) -> str:
-    """Long values are shown from shortly before their first difference."""
+    """Format values for display. A long value is shown starting just before its first difference."""
     texts = []
     for at in places:
         value = row[at]

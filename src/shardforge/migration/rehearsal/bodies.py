@@ -1,4 +1,4 @@
-"""Reads the names in a function's body, or in another definition, as PostgreSQL's scanner divides it. PURE."""
+"""Extracts the names from a function body or other definition, tokenizing it as PostgreSQL does. PURE."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ _OPERATOR: Final = re.compile(r"[-+*/<>=~!@#%^&|`?]+")
 
 
 class Body(NamedTuple):
-    """What a text mentions."""
+    """The names that a definition mentions."""
 
     names: set[str]
-    """As `key_of` gives them. The words of strings count too, because a function may run a string."""
+    """Normalized by `key_of`. Words inside string literals are included, because a function can execute a string."""
     keywords: set[str]
     """The unquoted words."""
     called: set[str]
-    """The names before a parenthesis."""
+    """The names that are followed by an opening parenthesis."""
     is_opaque: bool
-    """Whether it may do what its names do not show: it has dynamic SQL, SET or RESET, or an escaped name."""
+    """Whether it can do more than its names reveal, because it has dynamic SQL, SET, RESET or an escaped name."""
 
 
 def key_of(name: str) -> str:
-    """The form in which names are compared. The server truncates a long one."""
+    """Normalize a name for comparison. Long names are truncated, as the server truncates them."""
     return name.encode()[:NAME_MAX].decode(errors="ignore").lower()
 
 

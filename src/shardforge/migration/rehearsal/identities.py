@@ -1,4 +1,7 @@
-"""Decides as which role a sample runs. The log also has the statements that the source refused, such as SET ROLE."""
+"""Determines the role that a sample runs as.
+
+The log also contains statements that the source rejected, so a logged SET ROLE may not have taken effect.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _ROLE_SETTINGS: Final = """
 
 
 def role_settings(server: Server) -> dict[str, dict[str, str]]:
-    """The settings of ALTER ROLE that hold in the server's database, by role."""
+    """Return the ALTER ROLE settings that apply in the server's database, by role."""
     found: dict[str, dict[str, str]] = {}
     for role, setting in server.rows(_ROLE_SETTINGS):
         name, _, value = setting.partition("=")
@@ -25,7 +28,7 @@ def role_settings(server: Server) -> dict[str, dict[str, str]]:
 
 
 class Identities:
-    """The roles of the source, and which of them each may become."""
+    """The source's roles, and the roles that each of them can switch to."""
 
     def __init__(self, source: Server) -> None:
         self.operator: str = source.value("SELECT session_user")
@@ -38,7 +41,7 @@ class Identities:
         self._answers: dict[tuple[str, str], bool] = {}
 
     def checked(self, sample: Sample) -> Sample:
-        """The sample with the one role that its session really had. It has no user if that role cannot be taken."""
+        """Return the sample with its session's effective role. Its user is empty if that role cannot be assumed."""
         settings = dict(sample.settings)
         authorization, role = (settings.pop(name, "") for name in IDENTITIES)
         user = authorization if sample.user in self._superusers and authorization in self._roles else sample.user
@@ -47,16 +50,16 @@ class Identities:
             role = user
         if reason := self._obstacle(sample.user, role):
             self.notes.add(f"{reason}, so its statements were only parsed")
-            # A setting of an extension may need a privilege.
+            # Changing an extension's setting can require a privilege.
             return sample._replace(user="", settings=tuple(one for one in settings.items() if "." not in one[0]))
         return sample._replace(settings=(*settings.items(), *[("role", role)] * (role != sample.user)))
 
     def _obstacle(self, user: str, role: str) -> str:
         if not user:
-            return "the log does not name a session's user (%u in log_line_prefix)"
+            return "the log does not record a session's user (%u in log_line_prefix)"
         if user not in self._admitted:
             return f'role "{user}" cannot connect to the source\'s database'
-        return "" if self._may_become(self.operator, role) else f'you cannot SET ROLE "{role}" at the source'
+        return "" if self._may_become(self.operator, role) else f'you cannot SET ROLE "{role}" on the source'
 
     def _may_become(self, user: str, role: str) -> bool:
         if user not in self._roles or role not in self._roles:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError
 
 ENTRY_BYTES_MAX: Final = 4 << 20
-"""A longer entry is left out."""
+"""Longer entries are skipped."""
 _SEVERITY: Final = (
     r"(?P<severity>LOG|DETAIL|ERROR|FATAL|PANIC|WARNING|NOTICE|INFO|DEBUG|HINT|QUERY|CONTEXT|LOCATION|STATEMENT)"
     r":  (?:00000: )?"
@@ -42,13 +42,13 @@ _USUAL_FIELDS: Final = tuple(
         r"\b(?:db|database)=(?P<d>[^\s,]+)",
     )
 )
-"""They find the fields of a log that was written with another prefix than the source has now."""
+"""Fallback patterns for a log that was written with a log_line_prefix other than the source's current one."""
 _CSV_FIELDS: Final = (5, 1, 2, 22, 11, 13, 14)
 _JSON_FIELDS: Final = ("session_id", "user", "dbname", "application_name", "error_severity", "message", "detail")
 
 
 class Entry(NamedTuple):
-    """One message. A field that the log does not tell is empty."""
+    """One log message. Fields that the log does not record are empty."""
 
     session: str
     user: str
@@ -60,7 +60,7 @@ class Entry(NamedTuple):
 
 
 class LogReader:
-    """Reads the files of one server, and counts the entries that are damaged or too long."""
+    """Reads the log files of one server, and counts the entries that are malformed or too long."""
 
     def __init__(self, line_prefix: str, encoding: str = "utf-8") -> None:
         self.unreadable = 0
@@ -68,7 +68,7 @@ class LogReader:
         self._encoding = encoding
 
     def entries(self, path: Path, advance: Callable[[int], None]) -> Iterator[Entry]:
-        """`advance` is told how many bytes of the file are read. Raises: 58030."""
+        """Yield the entries of a file, calling `advance` with the number of bytes read so far. Raises: 58030."""
         try:
             with path.open("rb") as file:
                 packed, seekable = file.peek(2).startswith(b"\x1f\x8b"), file.seekable()
@@ -83,7 +83,7 @@ class LogReader:
         lines = self._lines(file)
         for first in lines:
             rest: Iterable[str] = chain([first], lines)
-            if first.endswith("\r\n"):  # otherwise a carriage return belongs to its statement
+            if first.endswith("\r\n"):  # otherwise a carriage return is part of its statement
                 rest = (line.replace("\r\n", "\n") for line in rest)
             if first.startswith('{"timestamp"'):
                 return self._json(rest)
@@ -94,17 +94,17 @@ class LogReader:
         return iter(())
 
     def _lines(self, file: BufferedIOBase) -> Iterator[str]:
-        """A line that is cut, or too long, lacks its line feed."""
+        """Yield the lines of a file. A truncated or overlong line has no trailing newline."""
         try:
             while line := file.readline(ENTRY_BYTES_MAX):
                 yield line.decode(self._encoding, "replace")
                 while line and not line.endswith(b"\n"):
                     line = file.readline(ENTRY_BYTES_MAX)
         except EOFError:
-            yield "\t"  # the packed file is cut, so its last entry may be
+            yield "\t"  # the gzip file is truncated, so its last entry may be incomplete
 
     def _records(self, lines: Iterable[str], begins: Callable[[str], object]) -> Iterator[str]:
-        """Join the lines of each entry. One that is not whole comes as an empty text."""
+        """Join the lines of each entry. An incomplete entry is yielded as an empty string."""
         held: list[str] = []
         room = ENTRY_BYTES_MAX
         for line in chain(lines, [""]):
@@ -135,7 +135,10 @@ class LogReader:
                 self.unreadable += 1
 
     def _stderr(self, lines: Iterable[str]) -> Iterator[Entry]:
-        """The server writes a message and its detail at once, so no other session comes between them."""
+        """Parse the stderr format.
+
+        A message and its detail are written together, so sessions do not interleave them.
+        """
         held: Entry | None = None
         for record in chain(self._records(lines, lambda line: line[0] != "\t"), [""]):
             found = _STDERR.match(record)
@@ -144,7 +147,7 @@ class LogReader:
             if held is not None:
                 yield held._replace(detail=message) if is_detail else held
             held = None if found is None or is_detail else self._entry(found["prefix"], found["severity"], message)
-            if held is not None and _STDERR.match(message):  # an application's name may imitate a prefix and its end
+            if held is not None and _STDERR.match(message):  # an application name can forge a prefix and severity
                 held = held._replace(user="")
 
     def _entry(self, prefix: str, severity: str, message: str) -> Entry:
@@ -158,7 +161,7 @@ class LogReader:
 
 
 def _pattern_of(line_prefix: str) -> re.Pattern[str]:
-    """What a session writes for log_line_prefix. The groups are named by the letters of the escapes."""
+    """Build a pattern for the output of log_line_prefix. Each group is named after the letter of its escape."""
     pattern = ""
     for width, letter, plain in re.findall(r"%(-?\d*)(.)|([^%]+)", line_prefix):
         if plain or letter == "q":
@@ -166,7 +169,7 @@ def _pattern_of(line_prefix: str) -> re.Pattern[str]:
             continue
         field = _ESCAPES.get(letter, ".*?" if letter in "abi" else r"\S*?")
         if letter == "a" and "(?P<u>" not in pattern:
-            field = ".*"  # a client chooses this name, so the last field that looks like the user is the real one
+            field = ".*"  # the client controls this name, so trust only the last field that looks like a user
         if letter in "cpuda" and f"(?P<{letter}>" not in pattern:
             field = f"(?P<{letter}>{field})"
         pattern += f" *{field} *" if width else field

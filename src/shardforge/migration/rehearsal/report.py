@@ -1,4 +1,4 @@
-"""The verdicts of a rehearsal, worst first, as text or JSON."""
+"""Formats the verdicts of a rehearsal as text or JSON, worst first."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.migration.rehearsal.workload import Sample
 
 
 class Verdict(IntEnum):
-    """A kind of statement gets the least verdict of its samples."""
+    """Verdicts from worst to best. Each kind of statement gets the worst verdict of its samples."""
 
     FAILS = auto()
     DIFFERS = auto()
@@ -24,7 +24,7 @@ class Verdict(IntEnum):
     NOT_COMPARED = auto()
 
 
-_TITLES: Final = {Verdict.FAILS: "Fails", Verdict.DIFFERS: "Answers otherwise", Verdict.SLOWER: "Much slower"}
+_TITLES: Final = {Verdict.FAILS: "Fails", Verdict.DIFFERS: "Different result", Verdict.SLOWER: "Much slower"}
 _DEPTHS: Final = {Verdict.PLANNED: "only planned", Verdict.PARSED: "only parsed", Verdict.NOT_COMPARED: "not compared"}
 _LINE_MAX: Final = 600
 
@@ -49,14 +49,14 @@ class Result(NamedTuple):
 
     @property
     def rank(self) -> tuple[int, float, int]:
-        """The worst has the least."""
+        """The sort key. Worse results sort first."""
         gain_ms = (self.outcome.source_ms or 0) - (self.outcome.cluster_ms or 0)
         return self.outcome.verdict, gain_ms * self.calls, -self.calls
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """All results, in the order of their ranks."""
+    """All results, sorted by rank."""
 
     results: list[Result]
     unreadable: int
@@ -64,16 +64,16 @@ class Report:
 
     @property
     def findings(self) -> list[Result]:
-        """What the application would notice."""
+        """The results that the application would notice."""
         return [one for one in self.results if one.outcome.verdict in _TITLES]
 
     @property
     def not_compared(self) -> list[Result]:
-        """What could not be judged."""
+        """The results for which no comparison was possible."""
         return [one for one in self.results if one.outcome.verdict is Verdict.NOT_COMPARED]
 
     def as_json(self) -> str:
-        """The report for programs, with whole statements."""
+        """Return the machine-readable report, with statements in full."""
         counts = Counter(one.outcome.verdict for one in self.results)
         fields = {
             "statements": sum(one.calls for one in self.results),
@@ -86,7 +86,7 @@ class Report:
         return json.dumps(fields, indent=2)
 
     def as_text(self) -> str:
-        """The report for people."""
+        """Return the human-readable report."""
         return "\n".join(map(_printable, self._lines()))
 
     def _lines(self) -> Iterator[str]:
@@ -107,7 +107,7 @@ class Report:
         if self.unreadable:
             yield f"Note: {self.unreadable:,} of the log's entries could not be read."
         yield from (f"Note: {note}." for note in self.notes)
-        yield f"The application would notice {len(self.findings):,} of them." if self.findings else "Nothing was found."
+        yield f"The application would notice {len(self.findings):,} of them." if self.findings else "No problems found."
 
 
 def _fields(result: Result) -> dict[str, object]:
@@ -121,7 +121,7 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _printable(line: str) -> str:
-    """A long line loses its middle. No text from the log may steer the terminal."""
+    """Elide the middle of a long line, and escape control characters so that log text cannot control the terminal."""
     if len(line) > _LINE_MAX:
         line = f"{line[: _LINE_MAX // 3]} ... {line[-2 * _LINE_MAX // 3 :]}"
     return "".join(letter if letter.isprintable() else repr(letter)[1:-1] for letter in line)

@@ -1,4 +1,4 @@
-"""A whole rehearsal: it reads the logs, tries all samples, and tries the doubtful ones again on equal snapshots."""
+"""Runs a rehearsal: reads the logs, tries every sample, and retries the inconclusive ones on matching snapshots."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from shardforge.migration.rehearsal.workload import Sample, Workload
 from shardforge.migration.servers import Server
 
 type Progress = Callable[[str, int, int], None]
-"""It is told a step, the size of that step, and how much of it is done."""
+"""A progress callback, called with the step's name, its total size, and the amount completed."""
 
 SNAPSHOT_SECONDS: Final = 30.0
-"""Then new snapshots are taken, because an old one holds up the source's VACUUM."""
+"""The interval for taking new snapshots, because an old snapshot holds back VACUUM on the source."""
 
 
 def read(source: Server, logs: Sequence[Path], samples: int, progress: Progress) -> Workload:
-    """The statements of the source's database. Raises: 22023 if there are none, 58030."""
+    """Read the statements of the source's database from the logs. Raises: 22023 if there are none, 58030."""
     with closing(source.connect()) as connection:
         connection.execute("SELECT set_config('client_encoding', current_setting('server_encoding'), false)")
         database, encoding = source.value("SELECT current_database()"), connection.info.encoding
@@ -40,25 +40,25 @@ def read(source: Server, logs: Sequence[Path], samples: int, progress: Progress)
             workload.add(entry)
     workload.unreadable += reader.unreadable
     if not workload.kinds:
-        hint = "Set log_statement = 'all' and lc_messages = 'C' at the source, and let the application work."
-        raise QueryError(f'the log has no statements of database "{database}"', "22023", hint=hint)
+        hint = "Set log_statement = 'all' and lc_messages = 'C' on the source, and run the application for a while."
+        raise QueryError(f'the log has no statements for database "{database}"', "22023", hint=hint)
     return workload
 
 
 def rehearse(source: Server, cluster: Server, workload: Workload, timeout_seconds: float, progress: Progress) -> Report:
-    """Raises: 55000 if nothing can be tried."""
+    """Run the samples and return the report. Raises: 55000 if no statement could be compared."""
     with (
         closing(Side(source, timeout_seconds, rests=True)) as old,
         closing(Side(cluster, timeout_seconds, rests=False)) as new,
     ):
         report = _Rehearsal(old, new, workload).run(progress)
     if len(report.not_compared) == len(report.results):
-        raise QueryError("no statement of the log could be compared", "55000", detail=report.results[0].outcome.detail)
+        raise QueryError("no statement in the log could be compared", "55000", detail=report.results[0].outcome.detail)
     return report
 
 
 class _Rehearsal:
-    """Keeps the worst result of each kind."""
+    """Runs the samples, and keeps the worst result for each kind of statement."""
 
     def __init__(self, source: Side, cluster: Side, workload: Workload) -> None:
         self._source, self._cluster, self._workload = source, cluster, workload
@@ -75,17 +75,17 @@ class _Rehearsal:
                 doubtful.append((kind, sample))
         total = len(doubtful)
         while doubtful:
-            progress("Comparing on equal snapshots", total, total - len(doubtful))
+            progress("Comparing on matching snapshots", total, total - len(doubtful))
             with closing(Snapshots(self._source, self._cluster)) as snapshots:
                 snapshots.take()
                 if snapshots.obstacle:
-                    self._notes.add(f"there were no equal snapshots, because {snapshots.obstacle}")
+                    self._notes.add(f"matching snapshots could not be taken, because {snapshots.obstacle}")
                 end = time.monotonic() + SNAPSHOT_SECONDS
                 while doubtful and time.monotonic() < end:
                     self._try(*doubtful.pop(), snapshots)
-                    progress("Comparing on equal snapshots", total, total - len(doubtful))
+                    progress("Comparing on matching snapshots", total, total - len(doubtful))
         if self._workload.left_out:
-            self._notes.add(f"the log has too many kinds, so {self._workload.left_out:,} statements were left out")
+            self._notes.add(f"the log has too many kinds of statement, so {self._workload.left_out:,} were skipped")
         results = sorted(self._results.values(), key=lambda result: result.rank)
         return Report(results, self._workload.unreadable, sorted(self._notes))
 
@@ -97,12 +97,12 @@ class _Rehearsal:
 
     def _outcome(self, sample: Sample, snapshots: Snapshots | None) -> Outcome | None:
         if sample.user != self._identities.operator and (trap := self._traits.trap(as_operator=not sample.user)):
-            reason = f"{trap} could run code with your rights: rehearse as the session's own user"
+            reason = f"{trap} could run code with your privileges: rehearse as the session's own user"
             return Outcome(Verdict.NOT_COMPARED, reason)
         return Trial(sample, self._source, self._cluster, self._traits, self._stopwatch).run(snapshots)
 
     def _try(self, kind: int, sample: Sample, snapshots: Snapshots | None) -> bool:
-        """Return whether the sample is settled."""
+        """Try a sample. Returns False if it must be retried on matching snapshots."""
         worst = self._results.get(kind)
         if worst is not None and worst.outcome.verdict < Verdict.SLOWER:
             return True

@@ -1,4 +1,4 @@
-"""Follows one session through the log: its settings, and the statements that it has prepared in SQL."""
+"""Tracks one session through the log: its settings, and the statements that it prepared with PREPARE."""
 
 from __future__ import annotations
 
@@ -19,31 +19,34 @@ _PREPARED_MAX: Final = 1000
 
 
 def shapes_answers(setting: str) -> bool:
-    """Whether a sample needs a setting. No other is taken from the log, so none can lift the rehearsal's limits."""
+    """Whether a setting can affect a sample's result.
+
+    No other settings are taken from the log, so the log cannot override the rehearsal's limits.
+    """
     return setting in _SHAPING or setting in IDENTITIES or "." in setting
 
 
 @dataclass(slots=True)
 class LoggedSession:
-    """The value None stands for a setting's default."""
+    """The state of one logged session. A setting whose value is None has its default."""
 
     user: str = ""
     database: str = ""
     is_tool: bool = False
-    """Whether it belongs to a dump or a move, and not to the application."""
+    """Whether the session belongs to a dump or a migration rather than to the application."""
     _lasting: dict[str, str | None] = field(default_factory=dict)
     _local: dict[str, str | None] = field(default_factory=dict)
     _savepoints: list[tuple[str, dict[str, str | None], dict[str, str | None]]] = field(default_factory=list)
-    """The name of each, and the settings before it. The first is the transaction's beginning."""
+    """The name of each savepoint and the settings before it. The first entry is the start of the transaction."""
     _prepared: dict[str, str] = field(default_factory=dict)
 
     @property
     def settings(self) -> tuple[tuple[str, str], ...]:
-        """What is set now."""
+        """The session's current settings."""
         return tuple((name, value) for name, value in (self._lasting | self._local).items() if value is not None)
 
     def follow(self, statement: Statement, parameters: Sequence[str | None]) -> str | None:
-        """Note what a statement does to the session. Return the text that is worth trying, if there is one."""
+        """Apply a statement's effect to the session state. Returns the text to replay, if any."""
         [(kind, node)] = statement.node.items()
         match kind:
             case "TransactionStmt":
@@ -71,7 +74,7 @@ class LoggedSession:
         return None
 
     def end_message(self) -> None:
-        """Outside a block, a transaction ends with the client's message."""
+        """Handle the end of a client message, which ends the transaction unless a transaction block is open."""
         if not self._savepoints:
             self._local = {}
 
@@ -105,7 +108,7 @@ class LoggedSession:
             (self._local if local else self._lasting)[name] = value
 
     def _executed(self, node: Node) -> str | None:
-        """The prepared statement, with the arguments in the places of its parameters."""
+        """Return the prepared statement with the arguments substituted for its parameters."""
         if node["name"] not in self._prepared:
             return None
         prepared = parse(self._prepared[node["name"]])[0].node["PrepareStmt"]

@@ -1,4 +1,4 @@
-"""A connection that runs samples at one side, as their sessions would, and can change nothing."""
+"""Runs samples on one side over a read-only connection, with the role and settings of their logged sessions."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _LOCKED: Final = """
 _VIEW: Final = """
     SELECT pg_catalog.pg_get_viewdef(oid) FROM pg_catalog.pg_class
     WHERE oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass($1) AND relkind OPERATOR(pg_catalog.=) 'v'"""
-"""It runs under the search path of a logged session, whose functions must not replace these."""
+"""Fully qualified, because it runs with a logged session's search path, which could shadow these functions."""
 
 
 class Relation(NamedTuple):
@@ -48,58 +48,59 @@ class Relation(NamedTuple):
 
 
 class Side:
-    """The source or the cluster. Close it."""
+    """A connection for running samples on the source or the cluster. The caller must close it."""
 
     def __init__(self, server: Server, timeout_seconds: float, *, rests: bool) -> None:
-        """A side that `rests` is busy for half of the time at most."""
+        """With `rests`, each statement is followed by an equally long pause, so the server is at most half busy."""
         self.server, self.timeout_seconds = server, timeout_seconds
         self.snapshot = ""
-        """The exported snapshot that samples read; "" for the newest data."""
+        """The exported snapshot that samples read, or "" for the latest data."""
         self._rests, self._rested_at = rests, 0.0
         self._role_settings = {
             role: {name: value for name, value in settings.items() if shapes_answers(name) and name not in IDENTITIES}
             for role, settings in role_settings(server).items()
         }
         self._connection = server.connect()
-        self._connection.execute(f"RESET ALL; {GREETING}; {_LIMITS}")  # the application gets the server's defaults
+        # Use the server's defaults, as the application does.
+        self._connection.execute(f"RESET ALL; {GREETING}; {_LIMITS}")
         self.round_trip_seconds = min(self.run(Sample("SELECT")).seconds for _ in range(5))
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._connection.close()
 
     def run(self, sample: Sample, *, patience_seconds: float = 0.0) -> Answer:
-        """Run a statement. It may take the side's timeout, or `patience_seconds` if that is more."""
+        """Run a statement. Its timeout is the larger of the side's timeout and `patience_seconds`."""
         with self._transaction(sample, patience_seconds) as refusal:
             return refusal or self._execute(sample)
 
     def plan(self, sample: Sample) -> Answer:
-        """The lines of a statement's plan."""
+        """Return the EXPLAIN output for a statement."""
         return self.run(sample._replace(text=f"EXPLAIN {sample.text}"))
 
     def parse(self, sample: Sample) -> Answer:
-        """Let the server read a statement, and look its names up."""
+        """Prepare a statement, so that the server parses it and resolves its names."""
         with self._transaction(sample) as refusal:
             if refusal is None:
                 self._connection.pgconn.send_prepare(b"", sample.text.encode(), sample.types or None)
             return refusal or self._answer()
 
     def relations(self, sample: Sample) -> list[Relation]:
-        """Run a query, and tell by its locks what it has read, also in functions."""
+        """Run a query, and infer from its locks which relations it read, including inside functions."""
         with self._transaction(sample) as refusal:
             if refusal is None:
                 self._execute(sample)
             return [Relation(*row) for row in self.server.rows(_LOCKED, [self._connection.info.backend_pid])]
 
     def view(self, sample: Sample, schema: str, name: str) -> str | None:
-        """The query of the view that a name means in a sample's session."""
+        """Return the query of the view that a name resolves to in the sample's session, or None."""
         written = ".".join(quote_identifier(part) for part in (schema, name) if part)
         rows = self.run(Sample(_VIEW, (written,), sample.user, sample.settings)).rows
         return rows[0][0] if rows else None
 
     @contextmanager
     def _transaction(self, sample: Sample, patience_seconds: float = 0.0) -> Iterator[Answer | None]:
-        """Gives the error with which the sample's settings were refused, if they were."""
+        """Open a transaction with the sample's settings. Yields the error if they were rejected, or else None."""
         logged = dict(sample.settings)
         timeout_ms = math.ceil(1000 * max(self.timeout_seconds, patience_seconds))
         own = {"statement_timeout": str(timeout_ms), "role": logged.pop("role", sample.user or "none")}
@@ -110,11 +111,11 @@ class Side:
             if self.snapshot:
                 connection.execute(f"SET TRANSACTION SNAPSHOT {quote_literal(self.snapshot)}".encode())
             answer = self._set(self._role_settings.get(sample.user, {}) | own)
-            if logged and not answer.sqlstate:  # only now, so that the server checks the role's right to each
+            if logged and not answer.sqlstate:  # after the role is set, so that the server checks its privileges
                 answer = self._set(logged)
             yield answer if answer.sqlstate else None
         finally:
-            if connection.info.transaction_status == TransactionStatus.ACTIVE:  # the user has interrupted it
+            if connection.info.transaction_status == TransactionStatus.ACTIVE:  # interrupted by the user
                 connection.cancel_safe()
             elif not connection.closed:
                 connection.execute("ROLLBACK")
@@ -126,7 +127,7 @@ class Side:
         return self._execute(Sample(f"SELECT {', '.join(calls)}"))
 
     def _execute(self, sample: Sample) -> Answer:
-        """The driver's cursors would choose the types of parameters, and hold all rows."""
+        """Execute through libpq directly, because psycopg's cursors choose parameter types and buffer all rows."""
         values = [None if value is None else value.encode() for value in sample.parameters]
         wire, began = self._connection.pgconn, time.perf_counter()
         wire.send_query_params(sample.text.encode(), values, sample.types or None)
@@ -158,7 +159,7 @@ class Side:
         while (unsent := wire.flush()) or wire.is_busy():
             seconds = PATIENCE_SECONDS + 30 * self.timeout_seconds
             if not any(select([wire.socket], [wire.socket] * unsent, [], seconds)):
-                raise NetworkError(f"{self.server.side} does not answer", "08006")
+                raise NetworkError(f"{self.server.side} is not responding", "08006")
             wire.consume_input()
         return wire.get_result()
 

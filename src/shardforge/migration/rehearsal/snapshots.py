@@ -1,8 +1,8 @@
-"""Snapshots of both sides that hold the same transactions, while the source goes on writing.
+"""Takes snapshots on both sides that contain the same transactions, while the source accepts writes.
 
-Only a new replication slot tells exactly at which position of PostgreSQL's log a snapshot lies. So the subscription
-pauses, the source makes a temporary slot, and the subscription goes on up to that slot's position. There the cluster
-takes its snapshot.
+Creating a replication slot is the only way to learn the exact WAL position of a PostgreSQL snapshot. So the
+subscription is paused, the source creates a temporary slot, and the subscription advances to that slot's position. The
+cluster takes its snapshot at that point.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ _FOLLOWING: Final = """
 _DIGEST: Final = "SELECT count(*), sum(('x' || left(md5(ROW(t.*)::text), 15))::bit(60)::int8) FROM ONLY {} t"
 _FORMATS: Final = (("timezone", "UTC"), ("datestyle", "ISO"), ("intervalstyle", "postgres"), ("bytea_output", "hex"))
 _WITHOUT_USER_CODE: Final = (("search_path", ""), ("row_security", "off"))
-"""A digest is taken with the operator's rights."""
+"""These settings keep user code from running, because digests are computed with the operator's privileges."""
 
 
 class Snapshots:
-    """Both sides read these snapshots until they are closed."""
+    """A pair of snapshots that the two sides read from until `close` is called."""
 
     def __init__(self, source: Side, cluster: Side) -> None:
         self.is_moving = False
         self.obstacle = ""
-        """Why the snapshots of a move may hold different transactions."""
+        """The reason why matching snapshots could not be taken during a migration."""
         self._source, self._cluster = source, cluster
         self._is_equal: dict[str, bool] = {}
         self._held = ExitStack()
 
     def take(self) -> None:
-        """Take equal snapshots if a subscription allows it, and otherwise the newest."""
+        """Take matching snapshots if a subscription makes that possible. Otherwise snapshot the latest data."""
         source, cluster = self._source, self._cluster
         slots = source.server.rows("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()")
         if found := [row for row in cluster.server.rows(_SUBSCRIPTIONS) if (row[2],) in slots]:
@@ -57,7 +57,7 @@ class Snapshots:
                     raise QueryError("the subscription is disabled", "55000")
                 self._align(quote_identifier(name))
             except psycopg.Error as error:
-                self.obstacle = error_of(error, "a server has refused").message
+                self.obstacle = error_of(error, "a server returned an error").message
             except QueryError as error:
                 self.obstacle = error.message
             else:
@@ -67,7 +67,7 @@ class Snapshots:
         self._export(cluster)
 
     def close(self) -> None:
-        """Let both sides read the newest data again."""
+        """Release the snapshots, so that both sides read the latest data again."""
         self._source.snapshot = self._cluster.snapshot = ""
         self._held.close()
 
@@ -87,7 +87,7 @@ class Snapshots:
     def _align(self, subscription: str) -> None:
         slot = f"shardforge_rehearsal_{secrets.token_hex(4)}"
         holder = self._held.enter_context(closing(self._source.server.connect(replication="database")))
-        holder.execute("SET lock_timeout = '8s'")  # a new slot waits for the transactions that are writing
+        holder.execute("SET lock_timeout = '8s'")  # creating a slot waits for transactions that are writing
         with closing(self._cluster.server.connect(replication="database")) as control:
             _row(control, f"PAUSE_SUBSCRIPTION {subscription} 0/0")
             try:
@@ -96,7 +96,7 @@ class Snapshots:
                 _, position, self._source.snapshot, _ = created
                 _reach(control, subscription, position)
                 self._export(self._cluster)
-                _reach(control, subscription, position)  # the pause may have ended before the snapshot
+                _reach(control, subscription, position)  # the pause may have expired before the snapshot was taken
             finally:
                 control.execute(f"RESUME_SUBSCRIPTION {subscription}".encode())
 
@@ -105,7 +105,7 @@ def _reach(control: psycopg.Connection[Any], subscription: str, position: str) -
     end = time.monotonic() + CATCH_UP_SECONDS
     while (place := _row(control, f"PAUSE_SUBSCRIPTION {subscription} {position}")[0]) != "at":
         if place == "beyond":
-            raise QueryError("the subscription has not kept its pause", "55000")
+            raise QueryError("the subscription did not stay paused", "55000")
         if time.monotonic() > end:
             raise QueryError("the cluster is too far behind the source", "55000")
         time.sleep(_TICK_SECONDS)

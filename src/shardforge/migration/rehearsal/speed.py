@@ -1,4 +1,4 @@
-"""Finds the statements that are much slower at the cluster, and the indexes that would help them."""
+"""Detects statements that are much slower on the cluster, and suggests indexes for them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.migration.rehearsal.sides import TIMED_OUT, Side
 from shardforge.migration.rehearsal.workload import Sample
 
 FACTOR: Final = 20
-"""Up to half of this is usual for a query that has the same plan at both sides."""
+"""The slowdown above which a query is reported. Up to half of it is normal even with the same plan on both sides."""
 _NOTICED_SECONDS: Final = 0.1
 _WORTH_AN_INDEX_SECONDS: Final = 0.01
 _REPEATS: Final = 5
@@ -21,12 +21,12 @@ _INDEXES: Final = "SELECT quote_ident(indexname), indexdef FROM pg_indexes WHERE
 
 
 def patience_seconds(there: Answer) -> float:
-    """After this time at the cluster, a query is surely much slower."""
+    """Return the run time on the cluster beyond which a query certainly counts as much slower."""
     return (FACTOR + 1) * there.seconds + 2 * _NOTICED_SECONDS
 
 
 class Stopwatch:
-    """Compares the times of both sides."""
+    """Compares execution times on the two sides."""
 
     def __init__(self, source: Side, cluster: Side) -> None:
         self._source, self._cluster = source, cluster
@@ -34,7 +34,10 @@ class Stopwatch:
         self._missing = {name: text for name, text in source.server.rows(_INDEXES) if name not in here}
 
     def of_query(self, sample: Sample, there: Answer, here: Answer) -> Outcome | None:
-        """Judge by the best of several runs: a first one plans and fills caches, and any may be disturbed."""
+        """Compare the best of several runs.
+
+        The first run includes planning and cache warm-up, and any run can be noisy.
+        """
         if here.seconds - self._cluster.round_trip_seconds < _WORTH_AN_INDEX_SECONDS:
             return None
         for _ in range(_REPEATS):
@@ -49,17 +52,20 @@ class Stopwatch:
             return None
         old_ms, new_ms = round(1000 * there.seconds, 2), round(1000 * here.seconds, 2)
         more = "more than " * (here.sqlstate == TIMED_OUT)
-        detail = f"It takes {old_ms:,.1f} ms at the source, and {more}{new_ms:,.1f} ms here."
+        detail = f"It takes {old_ms:,.1f} ms on the source, and {more}{new_ms:,.1f} ms on the cluster."
         return Outcome(Verdict.SLOWER, detail, source_ms=old_ms, cluster_ms=new_ms, indexes=indexes)
 
     def of_plans(self, there: Answer, here: Answer) -> Outcome | None:
-        """Judge a statement that cannot be run."""
+        """Compare the plans of a statement that cannot be executed."""
         if _found(_HINT, here) and (indexes := self._lacking(there)):
-            return Outcome(Verdict.SLOWER, "Its plan reads far more rows here than at the source.", indexes=indexes)
+            return Outcome(Verdict.SLOWER, "Its plan reads far more rows on the cluster.", indexes=indexes)
         return None
 
     def _loss(self, there: Answer, here: Answer) -> float:
-        """The seconds that the cluster takes longer; 0 if that is within the factor. Both get the shorter way."""
+        """Return the extra seconds that the cluster takes, or 0 if it is within FACTOR.
+
+        Both times are adjusted to the shorter of the two network round trips.
+        """
         trips = self._source.round_trip_seconds, self._cluster.round_trip_seconds
         old, new = max(there.seconds - trips[0], 0) + min(trips), here.seconds - trips[1] + min(trips)
         return new - old if new > FACTOR * old else 0.0

@@ -1,10 +1,10 @@
-"""Rewrites a query so that its answer does not depend on its plan.
+"""Rewrites a query so that its result does not depend on its plan, by adding a tie-breaking sort key.
 
     SELECT name FROM people ORDER BY city LIMIT 3
     SELECT name FROM people ORDER BY city, ROW(name)::text COLLATE "C" LIMIT 3
 
-The query's own keys stay in front, so another order of text still shows. Aggregates and windows get such a last key
-too, at every level of the query.
+The query's own sort keys stay first, so a difference in collation is still detected. Aggregates and window functions
+get a tie-breaking key too, at every level of the query.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def _reads_in_order(select: Node) -> bool:
 
 
 def open_views(tree: Node, definition_of: Callable[[str, str], str | None], depth: int = 0) -> None:
-    """Put the queries of views in their places, so that their ties can be broken too."""
+    """Inline views as subqueries, so that their ties can be broken too."""
     own = trees.find(tree, "ctename")
     for part in [part for part in trees.parts(tree) if "RangeVar" in part and depth < _VIEW_DEPTH_MAX]:
         relation = part["RangeVar"]
@@ -51,13 +51,14 @@ def open_views(tree: Node, definition_of: Callable[[str, str], str | None], dept
         if (schema or name not in own) and (definition := definition_of(schema, name)):
             query = parse(definition)[0].node
             open_views(query, definition_of, depth + 1)
-            if break_ties(deepcopy(query)):  # a role may lack the rights for what is inside, so others stay closed
+            # Inline only views with ties, since the role may lack access to their tables.
+            if break_ties(deepcopy(query)):
                 alias = relation.get("alias", {"aliasname": name})
                 trees.replace(part, {"RangeSubselect": {"subquery": query, "alias": alias}})
 
 
 def break_ties(tree: Node, *, backwards: bool = False, varies: Callable[[Node], bool] = lambda _: False) -> int:
-    """Change a tree in its place, and return how many keys were added. An output that `varies` is in no key."""
+    """Add tie-breaking keys in place, and return how many were added. Outputs that `varies` accepts are omitted."""
     breaker = _Breaker(backwards, varies)
     links = trees.find(tree, "SubLink")
     arrays = [link["subselect"]["SelectStmt"] for link in links if link["subLinkType"] == "ARRAY_SUBLINK"]
@@ -70,14 +71,14 @@ def break_ties(tree: Node, *, backwards: bool = False, varies: Callable[[Node], 
 
 
 class _Breaker:
-    """Adds the last keys to one level of a query at a time."""
+    """Adds tie-breaking keys to one query level at a time."""
 
     def __init__(self, backwards: bool, varies: Callable[[Node], bool]) -> None:
         self.keys = 0
         self._direction, self._varies = "DESC" if backwards else "ASC", varies
 
     def _key(self, values: list[Node]) -> Node:
-        """Every type can be sorted as text."""
+        """Build a sort key from the text form of `values`, which works for every type."""
         self.keys += 1
         [statement] = parse(f'SELECT ORDER BY ROW()::text COLLATE "C" {self._direction}')
         key: Node = statement.node["SelectStmt"]["sortClause"][0]
@@ -86,7 +87,7 @@ class _Breaker:
         return key
 
     def rows(self, select: Node) -> None:
-        if select["op"] != "SETOP_NONE" or "valuesLists" in select:  # these can be sorted only by their columns
+        if select["op"] != "SETOP_NONE" or "valuesLists" in select:  # these can be sorted only by output columns
             outer = parse("SELECT * FROM (SELECT) AS tied")[0].node["SelectStmt"]
             outer |= {name: select.pop(name) for name in list(select) if name.startswith(("sort", "limit"))}
             trees.find(outer, "subquery")[0]["SelectStmt"] |= select
@@ -98,7 +99,7 @@ class _Breaker:
         distinct = select.get("distinctClause", [])
         order = [*select.get("sortClause", ()), *(_ascending(one) for one in distinct if one), self._key(values)]
         select["sortClause"] = order
-        if distinct and not any(distinct):  # plain DISTINCT allows no key beside its outputs
+        if distinct and not any(distinct):  # plain DISTINCT can be sorted only by output columns
             select["distinctClause"] = [key["SortBy"]["node"] for key in order]
 
     def calls(self, select: Node) -> None:

@@ -1,13 +1,15 @@
-"""What a statement may do, also through the functions, views, policies, operators and types that it names.
+"""Infers what a statement can do, directly or through the functions, views, policies, operators and types it uses.
 
-A read-only transaction still lets a function take advisory locks, end sessions or write through dblink. Most functions
-of users are declared volatile without doing any of this, so their bodies are read. Objects are matched by their bare
-names, at both sides: a doubt keeps a statement from being run.
+Even in a read-only transaction, a function can take advisory locks, terminate sessions or write through dblink. Most
+user functions are declared volatile without doing any of these, so their bodies are analyzed. Objects are matched by
+unqualified name, on both sides. When in doubt, a statement is not executed.
 
-A statement runs under SET ROLE in the operator's session, and the server would let any function undo that. So code that
-may change the role is also followed along the paths that no statement names: indexes, defaults, casts and the like.
-Definitions are read once. Reading them again would stop no owner who means harm: the server looks a function up when
-it is called, whatever the snapshot, so it can be replaced while a statement runs.
+A statement runs under SET ROLE in the session of the operator, the user who runs the rehearsal, and the server lets any
+function undo SET ROLE. Code that can change the role is therefore also traced through objects that statements invoke
+implicitly, such as indexes, defaults and casts.
+
+Definitions are read only once. Rereading them would not stop a malicious owner: the server looks up a function when it
+is called, regardless of the snapshot, so the function can be replaced while a statement runs.
 """
 
 from __future__ import annotations
@@ -30,15 +32,15 @@ class Trait(Flag):
     NONE = 0
     EFFECT = auto()
     HIDDEN_EFFECT = auto()
-    """The effect is inside a definition. A planner may call a function that claims to be stable."""
+    """The side effect is inside a definition. The planner can call a function that is declared stable."""
     CLOCK = auto()
     CHANCE = auto()
     SERVER = auto()
     """The value describes the server or the session."""
     HIDDEN_TIES = auto()
-    """The body of a function may choose among ties."""
+    """The result of a function's body can depend on how ties are broken."""
     ESCAPE = auto()
-    """It may change the role, or run code that cannot be read."""
+    """It can change the role, or run code that cannot be analyzed."""
 
 
 _CLOCK: Final = "now clock_timestamp statement_timestamp transaction_timestamp timeofday"
@@ -56,7 +58,7 @@ _RUN_TEXT: Final = (
     " query_to_xml_and_xmlschema table_to_xml table_to_xml_and_xmlschema schema_to_xml schema_to_xml_and_xmlschema"
     " database_to_xml database_to_xml_and_xmlschema"
 )
-"""They run a text, or read relations that the statement does not name. Some are stable."""
+"""Functions that execute a query string, or read relations that the statement does not name. Some are stable."""
 _KNOWN: Final = {
     **dict.fromkeys(_CLOCK.split(), Trait.CLOCK),
     **dict.fromkeys(_CHANCE.split(), Trait.CHANCE),
@@ -64,12 +66,12 @@ _KNOWN: Final = {
     **dict.fromkeys(("txid_current", "pg_current_xact_id"), Trait.EFFECT),
     **dict.fromkeys(_RUN_TEXT.split(), Trait.HIDDEN_EFFECT | Trait.ESCAPE),
     "set_config": Trait.EFFECT | Trait.ESCAPE,
-    "pg_settings": Trait.ESCAPE,  # an UPDATE of it calls set_config, also in a read-only transaction
+    "pg_settings": Trait.ESCAPE,  # updating it calls set_config, even in a read-only transaction
     "pg_typeof": Trait.NONE,
 }
 _CHOOSING: Final = frozenset({"limit", "fetch", "distinct", "loop", *ORDERED_AGGREGATES, *POSITIONAL_FUNCTIONS})
 _ACTING: Final = frozenset({"lock", "copy", "load", "checkpoint", "analyze", "reindex", "prepare"})
-"""The commands in a body that a read-only transaction allows."""
+"""The commands with side effects that a read-only transaction still allows in a function body."""
 _ALL: Final = ~Trait.NONE
 _HIDDEN: Final = Trait.HIDDEN_EFFECT | Trait.ESCAPE
 _UNSAFE_SETTINGS: Final = frozenset({*IDENTITIES, "standard_conforming_strings", "transaction_read_only"})
@@ -101,7 +103,7 @@ _PLANNED: Final = """
         UNION ALL SELECT ev_class, pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_type <> '1' AND ev_class >= 16384
         UNION ALL SELECT inhparent, inhrelid::regclass::text FROM pg_inherits
     ) parts (relation, definition) ON oid = relation"""
-"""The parts of a relation whose functions the planner may call."""
+"""The definitions attached to a relation that contain functions the planner can call."""
 _IMPLICIT: Final = """
     SELECT 'operator', oprname::text, oprcode::text FROM pg_operator WHERE oid >= 16384
     UNION ALL SELECT 'a cast to', casttarget::regtype::text, castfunc::regproc::text FROM pg_cast WHERE oid >= 16384
@@ -109,7 +111,7 @@ _IMPLICIT: Final = """
     UNION ALL SELECT 'the default of', oid::regtype::text, typdefault FROM pg_type WHERE typdefault IS NOT NULL
     UNION ALL SELECT 'domain', contypid::regtype::text, pg_get_constraintdef(oid)
         FROM pg_constraint WHERE contypid >= 16384"""
-"""What any statement may call without naming it. The check of a domain runs even while a constant is parsed."""
+"""Code that any statement can invoke implicitly. A domain's check runs even while a constant is being parsed."""
 
 
 def _of_setting(name: str) -> Trait:
@@ -134,7 +136,7 @@ class Traits:
     def __init__(self, servers: Iterable[Server]) -> None:
         self._traits = defaultdict(lambda: Trait.NONE, _KNOWN)
         self._users: defaultdict[str, set[tuple[str, Trait]]] = defaultdict(set)
-        """For each name, the names whose definitions have it, and the traits that these get from it."""
+        """For each name, the objects whose definitions mention it, each with the mask of traits that it inherits."""
         implicit = []
         for server in servers:
             for name, *row in server.rows(_FUNCTIONS):
@@ -170,14 +172,15 @@ class Traits:
 
     def _define(self, name: str, body: Body, passed: Trait) -> None:
         for used in body.names - {name}:
-            is_column = used == "version" and used not in body.called  # many columns have that function's name
+            is_column = used == "version" and used not in body.called  # `version` is also a common column name
             self._users[used].add((name, passed & _HIDDEN if is_column else passed))
 
     def _spread(self) -> None:
         left = list(self._traits)
         while left:
             name = left.pop()
-            own = self._traits[name] & ~Trait.CLOCK  # a second run at the source shows where the clock is
+            # A second run on the source reveals which columns depend on the clock.
+            own = self._traits[name] & ~Trait.CLOCK
             for user, mask in self._users.get(name, ()):
                 passed = own & mask
                 if passed & (Trait.EFFECT | Trait.ESCAPE):
@@ -187,14 +190,14 @@ class Traits:
                     left.append(user)
 
     def trap(self, *, as_operator: bool) -> str:
-        """An object by which any statement could act with the operator's rights; "" if there is none.
+        """Return an object through which any statement could act with the operator's privileges, or "".
 
-        `as_operator`: the statement is parsed without SET ROLE.
+        `as_operator` means that the statement is parsed without SET ROLE.
         """
         return self._escaping or (self._acting_domain if as_operator else "")
 
     def _of_column(self, name: str) -> Trait:
-        hidden = self._traits[key_of(name)] & Trait.HIDDEN_EFFECT  # the column t.f may be a call of f(t)
+        hidden = self._traits[key_of(name)] & Trait.HIDDEN_EFFECT  # the column reference t.f can be a call of f(t)
         return hidden | Trait.SERVER if name in ("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid") else hidden
 
     def of(self, tree: Any) -> Trait:

@@ -1,4 +1,4 @@
-"""Walks over the parser's trees, which are plain dictionaries and lists."""
+"""Traverses parse trees, which consist of plain dictionaries and lists."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ CHANGES: Final = frozenset({"InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt
 
 
 def parts(tree: Any, *, without: str = "") -> Iterator[Node]:
-    """All dictionaries of a tree, each before those in it. What is below the key `without` is left out."""
+    """Yield every dictionary in a tree, parents before children. Subtrees under the key `without` are skipped."""
     left = [tree]
     while left:
         one = left.pop()
@@ -28,7 +28,7 @@ def find(tree: Any, key: str, *, without: str = "") -> list[Any]:
 
 
 def replace(node: Node, other: Node) -> None:
-    """Change a node in its place."""
+    """Replace the contents of `node` with those of `other`, in place."""
     node.clear()
     node.update(other)
 

@@ -1,4 +1,4 @@
-"""Tries one sample at both sides, as far as that is safe, and gives the verdict."""
+"""Runs, plans or parses one sample on both sides, depending on what is safe, and decides its verdict."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _DISTANCE: Final = re.compile(r"<[-=#+~%]>")
 
 
 class Trial:
-    """One sample."""
+    """The evaluation of one sample."""
 
     def __init__(self, sample: Sample, source: Side, cluster: Side, traits: Traits, stopwatch: Stopwatch) -> None:
         self._sample, self._source, self._cluster = sample, source, cluster
@@ -53,11 +53,11 @@ class Trial:
         self._outputs: list[Node] = [target["ResTarget"]["val"] for target in self._select.get("targetList", ())]
 
     def run(self, snapshots: Snapshots | None) -> Outcome | None:
-        """The verdict; None if it takes snapshots to give one."""
+        """Return the verdict, or None if matching snapshots are needed to decide it."""
         [kind] = self._tree
         traits = self._traits.of(self._tree)
         if not self._sample.user or (kind == "VariableSetStmt" and self._tree[kind]["name"].lower() in IDENTITIES):
-            return self._unrun(Side.parse, Verdict.PARSED)  # the server would check the operator's rights
+            return self._unrun(Side.parse, Verdict.PARSED)  # the server would check the operator's privileges
         if kind in ("VariableShowStmt", "VariableSetStmt"):
             return self._query(snapshots)
         if (not self._select and kind not in trees.CHANGES) or trees.find(self._tree, "intoClause"):
@@ -78,7 +78,10 @@ class Trial:
         return self._query(snapshots)
 
     def _at_source(self, step: Callable[[Side, Sample], Answer]) -> Answer:
-        """The source's answer. The sample keeps the types of parameters with which it works there."""
+        """Return the source's result.
+
+        If it succeeds only with guessed parameter types, the sample keeps those types.
+        """
         first = step(self._source, self._sample)
         for types in _guesses(self._sample) if first.sqlstate in _OF_TYPES else ():
             typed = self._sample._replace(types=types)
@@ -104,7 +107,7 @@ class Trial:
         elif here.sqlstate and not here.sqlstate.startswith((*_OF_DATA, *_PASSING, _WRITES)):
             return _failed(here)
         elif not (here.sqlstate or there.is_whole or here.is_whole):
-            outcome = _not_compared("the answer is too large")
+            outcome = _not_compared("the result is too large")
         elif not here.sqlstate and not self._difference(there, here):
             outcome = _SAME
         elif excuse := self._excuse(there, relations := self._source.relations(self._sample)):
@@ -118,12 +121,15 @@ class Trial:
         return self._stopwatch.of_query(self._sample, there, here) or outcome
 
     def _varies(self, value: Node) -> bool:
-        """Whether an output tells of the clock, of chance or of the server. A subquery has more to say."""
+        """Whether an output column depends on the clock, randomness or the server. Subqueries are still compared."""
         varying = Trait.CLOCK | Trait.CHANCE | Trait.SERVER
         return bool(self._traits.of(value) & varying) and not trees.find(value, "fromClause")
 
     def _difference(self, there: Answer, here: Answer, again: Answer | None = None) -> str:
-        """`again` is a later answer of the source on the same snapshot. What has changed in it tells the time."""
+        """Describe how the two results differ, ignoring the columns that are expected to vary.
+
+        `again` is a second result from the source on the same snapshot. Columns that changed in it depend on the clock.
+        """
         ignored = set() if again is None else changed_columns(there, again)
         stars = [at for at, value in enumerate(self._outputs) if trees.find(value, "A_Star", without="args")]
         spread = len(there.columns) - len(self._outputs)
@@ -133,29 +139,29 @@ class Trial:
         return difference(there, here, ordered=ties.is_ordered(self._select), ignored=ignored)
 
     def _excuse(self, there: Answer, relations: list[Relation]) -> str:
-        """Why the answers may differ although the copy is faithful; "" if they may not."""
+        """Return a reason why the results can differ even if the copy is correct, or "" if there is none."""
         if there.columns and {name for name, _ in there.columns} <= _LOCALE and "whereClause" in self._select:
             return ""
         steady = [value for value in self._outputs if not self._varies(value)]
         traits = self._traits.of(self._select | {"targetList": steady} if self._select else self._tree)
         if Trait.SERVER in traits or any(one.name.startswith(_CATALOGS) for one in relations):
-            return "the answer describes the server"
+            return "the result describes the server"
         keys = [key["SortBy"]["node"] for key in self._select.get("sortClause", ())]
         aliases = {target["ResTarget"].get("name") for target in self._select.get("targetList", ())}
         by_output = any("A_Const" in key or aliases & set(trees.find(key.get("ColumnRef"), "sval")) for key in keys)
         if Trait.CHANCE in (self._traits.of(self._tree) if by_output else traits):
-            return "the answer depends on chance"
+            return "the result is random"
         if any(one.kind == "S" for one in relations):
-            return "sequences are set only at the switch"
+            return "sequences are set only at the cutover"
         if any(one.method in NEAREST for one in relations) and _DISTANCE.search(self._sample.text):
-            return "a vector index answers approximately"
+            return "a vector index returns approximate results"
         return ""
 
     def _beyond_ties(self, there: Answer, here: Answer) -> Outcome:
-        """Judge two answers that differ on the same data."""
+        """Decide the verdict for two results that differ on the same data, ruling out the clock and ties."""
         again = self._source.run(self._sample)
         if again.sqlstate or len(again.rows) != len(there.rows):
-            return _not_compared("the answer depends on the clock")
+            return _not_compared("the result depends on the clock")
         if not (found := self._difference(there, here, again)):
             return _SAME
         old, keys = self._without_ties(self._source)
@@ -168,11 +174,14 @@ class Trial:
             if keys > 1 or self._has_ties(there, here, first):
                 found = self._difference(first, second, again)
         if found and Trait.HIDDEN_TIES in self._traits.of(self._tree):
-            return _not_compared(f"a function may choose among ties: {found}")
+            return _not_compared(f"a function may break ties arbitrarily: {found}")
         return Outcome(Verdict.DIFFERS, found) if found else _SAME
 
     def _has_ties(self, there: Answer, here: Answer, forwards: Answer) -> bool:
-        """Whether the one added key matters. If not, the query's own answers count: it may have had another plan."""
+        """Whether the single added sort key affects the result.
+
+        If it does not, the original query's results are used, because the rewritten query may have a different plan.
+        """
         if "sortClause" not in self._select or "limitOffset" in self._select:
             return True
         backwards = self._source.run(self._without_ties(self._source, backwards=True)[0])
@@ -186,7 +195,7 @@ class Trial:
 
 
 def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
-    """The types that a driver may have declared. 0 leaves one to the server."""
+    """Yield guesses at the parameter types that the driver declared. Type 0 lets the server infer the type."""
     looks = [
         next((oid for oid, look in _LOOKS.items() if re.fullmatch(look, value or "")), 0) for value in sample.parameters
     ]
@@ -197,14 +206,18 @@ def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
 
 
 def _on_equal_rows(outcome: Outcome, relations: list[Relation], snapshots: Snapshots) -> Outcome:
-    """A move leaves some tables behind until the switch. A copy without a move has no such excuse."""
+    """Check a difference against the tables that the query reads.
+
+    During a migration, some tables are not replicated until the cutover, so a difference in them is not reported.
+    Without a migration in progress, it is.
+    """
     tables = [one.name for one in relations if one.kind in "rm" and not one.name.startswith(_CATALOGS)]
     unequal = ", ".join(table for table in tables if not snapshots.is_equal(table))
     if not unequal:
         return outcome
     if snapshots.is_moving:
-        return _not_compared(f"it reads rows that have not followed: {unequal}")
-    return outcome._replace(detail=f"{outcome.detail} No equal digests were found for {unequal}.")
+        return _not_compared(f"it reads rows that are not replicated: {unequal}")
+    return outcome._replace(detail=f"{outcome.detail} The rows of {unequal} could not be verified as equal.")
 
 
 def _not_compared(reason: str) -> Outcome:
@@ -212,7 +225,7 @@ def _not_compared(reason: str) -> Outcome:
 
 
 def _refused(there: Answer) -> Outcome:
-    reason = "it takes too long at the source" if there.sqlstate == TIMED_OUT else "the source refuses it"
+    reason = "it takes too long on the source" if there.sqlstate == TIMED_OUT else "the source rejects it"
     return Outcome(Verdict.NOT_COMPARED, f"{reason}: {there.message}", there.sqlstate)
 
 

@@ -1,4 +1,4 @@
-"""Sorts the statements of a log into kinds, and keeps a few samples of each, in bounded memory."""
+"""Groups the statements of a log into kinds, and keeps a few samples of each kind, in bounded memory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _OF_TOOLS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3;",
     "SELECT pg_catalog.set_config('search_path', '', false)",
 )
-"""The first statements of this command, of a subscription, and of PostgreSQL's own programs."""
+"""The first statements sent by this command, by a subscription, and by PostgreSQL's client programs."""
 _STATEMENT: Final = re.compile(r"(?:duration: [\d.]+ ms  )?(?:statement|execute (?!fetch from ).*?): ")
 _PARAMETER: Final = re.compile(r"\$\d+ = (?:NULL|'((?:[^']++|'')*+)')")
 _CONNECTED: Final = re.compile(r"connection authorized: user=\S+ database=(\S+)")
@@ -32,7 +32,7 @@ _PLAIN: Final = re.compile(r"\s*(?:select|insert|update|delete|with)\b[^;]*+[;\s
 
 
 class Sample(NamedTuple):
-    """One statement as its session has run it."""
+    """One statement, with the parameters, user and settings that it ran with."""
 
     text: str
     parameters: tuple[str | None, ...] = ()
@@ -48,7 +48,7 @@ class Kind:
 
     calls: int = 0
     samples: dict[int, Sample] = field(default_factory=dict)
-    """Those with the least hashes. So they are distinct, spread over the log, and the same in every rehearsal."""
+    """The samples with the smallest hashes. They are therefore distinct, spread over the log, and reproducible."""
 
 
 class Workload:
@@ -58,18 +58,18 @@ class Workload:
         self.kinds: dict[int, Kind] = {}
         self.unreadable = 0
         self.left_out = 0
-        """The statements of kinds that found no room."""
+        """The number of statements that were skipped because a limit left no room for their kind."""
         self._database, self._samples_max = database, samples_max
         self._sessions: OrderedDict[str, LoggedSession] = OrderedDict()
         self._bytes = 0
 
     def add(self, entry: Entry) -> None:
-        """Take the next entry of the log."""
+        """Process the next log entry."""
         if entry.severity != "LOG":
             return
         if connected := _CONNECTED.match(entry.message):
             self._sessions.pop(entry.session, None)
-            if entry.session:  # any role can write this message by RAISE LOG, so its user is not believed
+            if entry.session:  # any role can forge this message with RAISE LOG, so its user is not trusted
                 self._session(entry._replace(database=connected[1]))
         elif entry.message.startswith("disconnection: "):
             self._sessions.pop(entry.session, None)
@@ -93,7 +93,7 @@ class Workload:
         return session
 
     def _message(self, session: LoggedSession, text: str, parameters: tuple[str | None, ...]) -> None:
-        if _PLAIN.fullmatch(text) and "set_config" not in text.lower() and "\0" not in text:  # most need no tree
+        if _PLAIN.fullmatch(text) and "set_config" not in text.lower() and "\0" not in text:  # most need no parse tree
             self._count(Sample(text.strip(), parameters, session.user, session.settings))
             return
         for statement in parse(text):
