@@ -1,12 +1,13 @@
-"""An alarm that ends the time slice of work which has not yielded for long (decision 32).
+"""Preempts work that has overrun its time slice, using SIGALRM (decision 32).
 
-Whoever reads a statement, binds, plans or executes it goes over lists that are as long as the client likes, in more
-places than anybody can find. So a timer looks at preemptible work now and then, and makes it yield where it is.
-It does so only in modules that say INTERRUPTIBLE, and only at the start of a function or the end of a loop:
-anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
+Parsing, binding, planning and execution loop over lists whose length the client controls, and there are too many such
+loops to give each a yield point. So a timer checks preemptible work periodically, and forces it to yield. It does so
+only in modules that set INTERRUPTIBLE, and only at the start of a function or the end of a loop iteration. At any other
+point the module could be inside a call to compiled code, which has no frame to reveal that.
 
-Each caller has to bear the stop too, because it may hold shared state half changed. It does so if it awaits, or if its
-module says INTERRUPTIBLE or CALLS_MAY_YIELD. A compiled caller has no frame, so a test checks what it imports.
+Every caller on the stack must also tolerate the interruption, because it may have shared state partly updated. A caller
+qualifies if it is awaiting, or if its module sets INTERRUPTIBLE or CALLS_MAY_YIELD. A compiled caller has no frame, so
+a test checks its imports instead.
 """
 
 from __future__ import annotations
@@ -24,22 +25,22 @@ from typing import Any, Final
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 
 LOOK_SECONDS: Final = 0.004
-"""Between two looks at work that is in time."""
+"""The check interval while work is within its time slice."""
 RETRY_SECONDS: Final = 0.0001
-"""Between two looks at work that is late."""
+"""The check interval once work has overrun its time slice."""
 REPEAT_SECONDS: Final = 0.05
-"""After a signal that was lost."""
+"""The delay before the timer fires again if a signal was lost."""
 GRACE_SECONDS: Final = 0.001
-"""Processor time that late work still gets. A process that had to wait for a core is late too, and will yield."""
+"""Extra CPU time allowed after an overrun. Work that only had to wait for a core will yield by itself."""
 
 _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
-"""Functions in which nothing stops: an import holds a lock, and the others clean up."""
+"""Functions that are never interrupted. An import holds a lock, and the others do cleanup."""
 _AWAITING: Final = ("SEND", "YIELD_VALUE", "RESUME")
-"""The instructions of an `await`. A coroutine is at one of the last two while an error is thrown through it."""
+"""The instructions of an `await`. A coroutine is at one of the last two while an exception is thrown through it."""
 
 
 def _says(names: dict[str, Any], flag: str) -> bool:
-    """The value of a flag in the module with these globals, or else in the nearest package around it."""
+    """Return a flag's value in the module with these globals, or else in the nearest enclosing package."""
     package = names.get("__name__", "")
     while flag not in names:
         package = package.rpartition(".")[0]
@@ -51,7 +52,7 @@ def _says(names: dict[str, Any], flag: str) -> bool:
 
 def _instruction(frame: FrameType) -> str:
     code, offset = frame.f_code.co_code, frame.f_lasti
-    while opname[code[offset]] == "CACHE":  # a caller may point at the data behind its instruction
+    while opname[code[offset]] == "CACHE":  # a caller's offset can point at its instruction's inline cache
         offset -= 2
     return opname[code[offset]]
 
@@ -60,7 +61,7 @@ def _bears_a_stop(frame: FrameType) -> bool:
     names, code = frame.f_globals, frame.f_code
     if code.co_name in _UNBROKEN:
         return False
-    if not names.get("__name__", "").startswith("shardforge."):  # libraries and generated code hold no state of a node
+    if not names.get("__name__", "").startswith("shardforge."):  # libraries and generated code hold no node state
         return True
     if code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) and _instruction(frame) in _AWAITING:
         return True
@@ -68,10 +69,10 @@ def _bears_a_stop(frame: FrameType) -> bool:
 
 
 def objections(frame: FrameType) -> Iterator[FrameType]:
-    """The frames of a stack that forbid a stop, from this innermost one outwards."""
+    """Yield the frames that prevent an interruption, from the innermost `frame` outwards."""
     step = _instruction(frame)
     is_between_calls = step == "RESUME" or "JUMP_BACKWARD" in step
-    is_cleaning_up = sys.exception() is not None  # a cancellation would cut that short
+    is_cleaning_up = sys.exception() is not None  # a cancellation would abort the cleanup
     if not is_between_calls or is_cleaning_up or not _says(frame.f_globals, "INTERRUPTIBLE"):
         yield frame
     below: FrameType | None = frame
@@ -82,19 +83,19 @@ def objections(frame: FrameType) -> Iterator[FrameType]:
 
 
 def may_stop(frame: FrameType) -> bool:
-    """Whether others may run, or a cancellation may be raised, where the frame is."""
+    """Whether it is safe to run other work, or to raise a cancellation, at the frame's current position."""
     return not any(objections(frame))
 
 
 class Alarm:
-    """Watches the work of a scheduler on the main thread, within `with`. It has the process's SIGALRM meanwhile."""
+    """A context manager that preempts a scheduler's work on the main thread. It owns SIGALRM while active."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._late_slice = 0.0
-        """When the slice was to end that was last found to be late."""
+        """The deadline of the last time slice that was found to have overrun."""
         self._late_since = 0.0
-        """The thread's processor time then."""
+        """The thread's CPU time when that overrun was detected."""
 
     def __enter__(self) -> None:
         signal.signal(signal.SIGALRM, self._ring)
@@ -104,17 +105,17 @@ class Alarm:
     def __exit__(self, *_: object) -> None:
         self._scheduler.watch = None
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, signal.SIG_IGN)  # by default, one that is on its way would end the process
+        signal.signal(signal.SIGALRM, signal.SIG_IGN)  # by default, a pending signal would kill the process
 
     def _set(self, seconds: float = LOOK_SECONDS) -> None:
         self._scheduler.watch = None
-        # It repeats, because Python may not notice a signal that the kernel gives to another thread.
+        # The timer repeats, because Python can miss a signal that the kernel delivers to another thread.
         signal.setitimer(signal.ITIMER_REAL, seconds, REPEAT_SECONDS)
 
     def _ring(self, _number: int, frame: FrameType | None) -> None:
         scheduler = self._scheduler
         if scheduler.running is None:
-            signal.setitimer(signal.ITIMER_REAL, 0)  # a node without preemptible work is not woken
+            signal.setitimer(signal.ITIMER_REAL, 0)  # avoid waking a node that has no preemptible work
             scheduler.watch = self._set
         elif perf_counter() < scheduler.ends:
             self._set()
@@ -124,5 +125,5 @@ class Alarm:
         elif thread_time() - self._late_since < GRACE_SECONDS or frame is None or not may_stop(frame):
             self._set(RETRY_SECONDS)
         else:
-            scheduler.watch = partial(self._set, SLICE_SECONDS)  # its next slice will not end by itself either
+            scheduler.watch = partial(self._set, SLICE_SECONDS)  # its next slice will need preempting too
             scheduler.yield_point()

@@ -1,7 +1,7 @@
-"""audit.log behind the `AuditFile` port.
+"""Implements the `AuditFile` port with the file audit.log.
 
-The node never rotates or deletes it: a user could push the lines about one statement out by running many others.
-At its maximum size it counts as unwritable, until an operator has moved it away.
+The node never rotates or deletes the file, because a user could then erase the record of one statement by running many
+others. At its maximum size the file is treated as unwritable until an operator moves it away.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class _AuditSink(FileSink):
     def _make_room(self, data: bytes) -> None:
         if 0 < self._max_bytes() <= self.size:
             raise OSError(errno.EFBIG, "it has reached monitoring.audit_max_size")
-        if not data:  # a probe, before a command that is logged only afterwards
+        if not data:  # a probe, before a command that is logged only after it runs
             os.write(self._descriptor, b"")
             disk = os.fstatvfs(self._descriptor)
             if disk.f_blocks and not (disk.f_bavail if os.geteuid() else disk.f_bfree):
@@ -37,7 +37,7 @@ class _AuditSink(FileSink):
 
 
 class ThreadAuditFile:
-    """`ports.AuditFile` on a thread. The file exists from its first use on."""
+    """Implements `ports.AuditFile` with a writer thread. The file is created on first use."""
 
     def __init__(self, path: Path, max_bytes: Callable[[], int]) -> None:
         self._sink = _AuditSink(path, max_bytes)
@@ -46,26 +46,26 @@ class ThreadAuditFile:
 
     @property
     def problem(self) -> str:
-        """Why lines are not being written; empty while they are."""
+        """The reason why lines cannot be written, or "" if they can."""
         return self.writer.problem
 
     @property
     def is_full(self) -> bool:
-        """Whether the queue has reached its bound."""
+        """Whether the queue has reached its size limit."""
         return self.writer.is_full
 
     @property
     def size(self) -> int:
-        """The bytes of the file at the last write."""
+        """The size of the file in bytes as of the last write."""
         return self._sink.size
 
     @property
     def size_max(self) -> int:
-        """The size at which it counts as unwritable; 0: none."""
+        """The size at which the file is treated as unwritable, or 0 for no limit."""
         return self._max_bytes()
 
     def append(self, line: str) -> bool:
-        """Queue a line; False if it is dropped, because the file fails and the queue is full."""
+        """Queue a line. Returns False if it was dropped because writes are failing and the queue is full."""
         if self.is_full and self.problem:
             self.writer.dropped += 1
             return False
@@ -73,7 +73,7 @@ class ThreadAuditFile:
         return True
 
     async def flush(self) -> str:
-        """Wait until the queued lines are written, or probe the file if there are none; the problem, if any."""
+        """Wait until the queued lines are written, or probe the file if there are none. Returns the error, or ""."""
         if problem := self.problem:
             return problem
         loop = asyncio.get_running_loop()

@@ -1,9 +1,9 @@
-"""Threads behind the Blocking port; those of the event loop for fdatasync, where it has some (`datasync`).
+"""Implements the Blocking port with threads. fdatasync uses the event loop's threads if it has any (`datasync`).
 
-A small pool of daemon threads fed by one queue. It is leaner than `concurrent.futures` (no second future
-and no lock per call), which matters because each group commit passes through it once.
+This is a small pool of daemon threads fed by one queue. It is cheaper than `concurrent.futures` (no second future and
+no lock per call), which matters because every group commit passes through it once.
 
-Invariant: a call that was accepted runs to its end, also when whoever awaited it is cancelled.
+Invariant: an accepted call runs to completion, even if the task that awaits it is cancelled.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from shardforge.adapters.datasync import LoopDatasync
 from shardforge.ports import Synced, sync_each
 from shardforge.storage.files import FULL_SYNC, sync_data
 
-# Loop, future and call; None ends a thread.
+# The loop, the future and the call. None in the queue stops a thread.
 _Job = tuple[asyncio.AbstractEventLoop, "asyncio.Future[Any]", Callable[[], Any]]
 
 
 class ThreadBlocking:
-    """`ports.Blocking` on `size` threads, started as they are first needed."""
+    """Implements `ports.Blocking` with up to `size` threads, started on demand."""
 
     def __init__(self, size: int = 8, *, name: str = "blocking") -> None:
         self._size = size
@@ -34,10 +34,10 @@ class ThreadBlocking:
         self._closed = False
         self._loop_datasync: LoopDatasync | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        """The loop that `_loop_datasync` is of."""
+        """The loop that `_loop_datasync` belongs to."""
 
     async def run[T](self, call: Callable[[], T]) -> T:
-        """The result of `call()`, made on a thread."""
+        """Run `call()` on a thread and return its result."""
         assert not self._closed, "the pool is closed"
         if self._outstanding >= len(self._threads) < self._size:
             self._start_thread()
@@ -48,10 +48,10 @@ class ThreadBlocking:
         return await future
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """Sync files side by side, and call `done` when all have ended."""
+        """Sync files concurrently, and call `done` when all syncs have finished."""
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            # Where F_FULLFSYNC fails, libuv goes on with a weaker sync and hides the error.
+            # If F_FULLFSYNC fails, libuv falls back to a weaker sync and hides the error.
             self._loop, self._loop_datasync = loop, LoopDatasync.of(loop) if FULL_SYNC is None else None
         if self._loop_datasync is None:
             sync_each(self, sync_data, descriptors, done)
@@ -59,7 +59,7 @@ class ThreadBlocking:
             self._loop_datasync.begin(descriptors, done)
 
     def close(self) -> None:
-        """Let accepted calls finish and end the threads."""
+        """Wait for accepted calls to finish, and stop the threads."""
         self._closed = True
         for _ in self._threads:
             self._jobs.put(None)
@@ -80,7 +80,7 @@ class ThreadBlocking:
             error: BaseException | None = None
             try:
                 result = call()
-            except BaseException as caught:  # noqa: BLE001 - handed to whoever awaits it
+            except BaseException as caught:  # noqa: BLE001 - passed on to the awaiting task
                 error = caught
             if loop.is_closed():
                 continue

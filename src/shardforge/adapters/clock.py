@@ -1,4 +1,4 @@
-"""The machine's clocks behind the Clock port."""
+"""Implements the Clock port with the operating system's clocks."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from typing import Final
 
 from shardforge import unpatched
 
-# CLOCK_BOOTTIME counts suspended time, which a lease must; other systems have the monotonic clock only.
+# CLOCK_BOOTTIME includes time spent suspended, as leases require. Other systems have only the monotonic clock.
 _MONOTONIC: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 _BLOCK_BYTES: Final = 512
 
 
 def _read(path: str) -> bytes:
-    """The one line of a file. A busy leader reads it every 10 ms, and a file object costs several times as much."""
+    """Read a one-line file. A busy leader does this every 10 ms, and a file object would cost several times more."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         return os.read(descriptor, _BLOCK_BYTES)
@@ -27,10 +27,10 @@ def _read(path: str) -> bytes:
 
 
 class SystemClock:
-    """`ports.Clock` by the operating system."""
+    """Implements `ports.Clock`."""
 
     def __init__(self, wall_ns: Callable[[], int] = unpatched.wall_ns) -> None:
-        """A server shares its process with no test, so it passes `time.time_ns`, which is cheaper."""
+        """A server passes the cheaper `time.time_ns`, because no test shares its process."""
         self._wall_ns = wall_ns
 
     def monotonic_ns(self) -> int:
@@ -42,7 +42,10 @@ class SystemClock:
         return self._wall_ns() // 1000
 
     def busy_ns(self) -> tuple[int, int]:
-        """The nanoseconds for which this thread has run, and has waited for a core. Only Linux tells the latter."""
+        """Return this thread's CPU time and its time waiting for a core, in nanoseconds.
+
+        Only Linux reports the latter.
+        """
         try:
             waited = int(_read("/proc/thread-self/schedstat").split()[1])
         except OSError:
@@ -50,7 +53,7 @@ class SystemClock:
         return time.thread_time_ns(), waited
 
     def spent(self) -> tuple[int, int]:
-        """The nanoseconds for which all threads have run, and the bytes that this one has read from disks."""
+        """Return the process's CPU time in nanoseconds, and the bytes that this thread has read from disk."""
         return time.process_time_ns(), _BLOCK_BYTES * resource.getrusage(_THREAD).ru_inblock
 
     async def sleep(self, seconds: float) -> None:

@@ -1,7 +1,7 @@
-"""When a server's garbage collector runs. Each collection holds the event loop, so each has to be short.
+"""Schedules a server's garbage collections. Each one blocks the event loop, so each must be short.
 
-No collection looks at all objects. An object that has survived three is frozen, and only a search in time slices
-(`cycles`) looks at it again. These settings hold for the whole process, so an embedded node does not use this module.
+No collection scans all objects. An object that has survived three collections is frozen, and is scanned again only by a
+time-sliced search (`cycles`). These settings affect the whole process, so an embedded node does not use this module.
 """
 
 from __future__ import annotations
@@ -25,42 +25,51 @@ from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.host.rest import in_step
 
 THRESHOLDS: Final = (5_000, 2, 1 << 30)
-"""By itself the collector looks at the youngest 20,000 objects at most, which takes some six milliseconds."""
+"""An automatic collection scans at most the youngest 20,000 objects, which takes about 6 ms."""
 LOOK_SECONDS: Final = 0.1
 WORK_SECONDS: Final = 0.02
-"""Less work makes too few objects for a collection. An idle node takes a second for it."""
+"""The minimum CPU time between timed collections. Less work creates too few objects to be worth collecting.
+
+An idle node takes about a second to use this much.
+"""
 AGED_SECONDS: Final = 0.006
-"""The old objects are collected and frozen once the collections that made them old have taken this long."""
+"""The old generation is collected and frozen once the collections that filled it have taken this total time."""
 AGED_SECONDS_MAX: Final = 0.015
-"""Beyond this they are frozen without a collection, which may take four times as long as those did."""
+"""Above this total, the old generation is frozen uncollected, because collecting it can take four times longer."""
 
 SAMPLE_SECONDS: Final = 10.0
 SAMPLES: Final = 3
 GROWTH: Final = 1.5
-"""A search is due when the memory in use has grown by this factor, in each of the last samples."""
+"""A search is due when each of the last SAMPLES samples shows that memory use has grown by this factor."""
 PLAN_BLOCKS: Final = 800
 PLAN_BYTES: Final = 64 << 10
-"""What a cached plan of three tables takes. The growth that new plans explain is no garbage, and does not count."""
+"""The size of a cached plan over three tables. Growth caused by new plans is not garbage, so it is discounted."""
 WORK_SECONDS_A_BLOCK: Final = 0.0005
-"""It is also due after some hundred times the work that it costs, so that large work cannot put it off for ever."""
+"""A search is also due after this CPU time per allocated block, about a hundred times the search's own cost.
+
+This keeps memory-intensive work from postponing it forever.
+"""
 
 log = logging.getLogger("shardforge.node")
 
 
 class CollectionTimes:
-    """The processor time of a process's collections, whoever has asked for them. `note` belongs in `gc.callbacks`."""
+    """Tracks the CPU time of all garbage collections in the process. Add `note` to `gc.callbacks`."""
 
     def __init__(self) -> None:
         self.total = 0.0
         self.longest = 0.0
         self.aging = 0.0
-        """The time of the collections that have made the present old objects old. It is a measure of their size."""
+        """The time spent in the collections that filled the current old generation.
+
+        It estimates that generation's size.
+        """
         self.was_in_vain = False
-        """Whether the old objects were last frozen after a full collection that found no garbage."""
+        """Whether the last freeze followed a full collection that found no garbage."""
         self._began = inf
 
     def note(self, phase: str, info: dict[str, int]) -> None:
-        """A collection starts or stops."""
+        """Record the start or end of a collection."""
         if phase == "start":
             self._began = time.thread_time()
             return
@@ -75,9 +84,9 @@ collection_times: Final = CollectionTimes()
 
 
 def keep_collections_short() -> None:
-    """Take charge of the process's collector, as long as the event loop runs."""
+    """Configure the process's garbage collector, and schedule collections for as long as the event loop runs."""
     if not HAS_RINGS:
-        log.warning("this Python's collector has an unknown layout, so a search for garbage pauses the whole node")
+        log.warning("this Python's garbage collector has an unknown layout, so full collections pause the whole node")
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(collection_times.note)
@@ -85,10 +94,11 @@ def keep_collections_short() -> None:
 
 
 def keep_young_objects_few(times: CollectionTimes, due: float = 0.0) -> None:
-    """Have the collector look at the young objects by the clock too, and freeze the old ones.
+    """Collect young objects on a timer as well, and freeze old ones.
 
-    It counts objects that are made minus those that are freed. A large COMMIT frees as many as it makes, so all that it
-    makes would still be young at its end. `due` is the thread's processor time from which a look is worth its cost.
+    Python triggers a collection on allocations minus deallocations. A large COMMIT frees as many objects as it
+    allocates, so all its new objects would still be young when it ends. `due` is the thread's CPU time at which the
+    next collection becomes worthwhile.
     """
     if (worked := time.thread_time()) >= due:
         collect_some(times)
@@ -98,11 +108,11 @@ def keep_young_objects_few(times: CollectionTimes, due: float = 0.0) -> None:
 
 
 def collect_some(times: CollectionTimes) -> None:
-    """Collect the young objects. Freeze the old ones before they are too many for one collection."""
+    """Collect the young objects. Freeze the old ones before there are too many for one collection."""
     if times.aging < AGED_SECONDS:
-        gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
+        gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that Python would choose
         return
-    # A full collection is the longest pause, so one that has found nothing is left out the next time.
+    # A full collection causes the longest pause, so skip it if the previous one found nothing.
     is_full = times.aging <= AGED_SECONDS_MAX and not times.was_in_vain
     times.was_in_vain = not gc.collect(2 if is_full else 1) and is_full
     gc.freeze()
@@ -110,23 +120,23 @@ def collect_some(times: CollectionTimes) -> None:
 
 
 class Use(NamedTuple):
-    """What the process uses at one moment."""
+    """A sample of the process's resource usage."""
 
     blocks: int
-    """Python's small blocks of memory. Their number is near that of the objects."""
+    """The number of small blocks that Python has allocated, which approximates the number of objects."""
     resident: int
     worked: float
-    """The processor time of the event loop so far."""
+    """The event loop's CPU time so far."""
     plans: int = 0
-    """The cached plans."""
+    """The number of cached plans."""
 
     @classmethod
     def now(cls, plans: int) -> Use:
-        """Measure it."""
+        """Sample the current usage."""
         return cls(sys.getallocatedblocks(), resident_bytes(), time.thread_time(), plans)
 
     def has_outgrown(self, least: Use) -> bool:
-        """Whether the memory has grown by `GROWTH`, beside that of new plans."""
+        """Whether memory use has grown by a factor of `GROWTH`, not counting new plans."""
         plans = self.plans - least.plans
         blocks, resident = self.blocks - plans * PLAN_BLOCKS, self.resident - plans * PLAN_BYTES
         return blocks > GROWTH * least.blocks or resident > GROWTH * least.resident
@@ -136,12 +146,15 @@ class Searches:
     """Decides when to search the frozen objects for garbage."""
 
     def __init__(self, use: Use) -> None:
-        """`use` is as of the last search's end."""
+        """`use` is the usage at the end of the last search."""
         self._least = use
         self._samples = deque([use], maxlen=SAMPLES)
 
     def is_due(self, use: Use, *, busy: bool) -> bool:
-        """Take a sample. `busy`: statements or transactions hold much memory, which explains any growth."""
+        """Record a sample, and return whether a search is due.
+
+        `busy` means that statements or transactions hold a lot of memory, which explains any growth.
+        """
         least = self._least = Use._make(map(min, self._least, use))
         self._samples.append(use)
         has_grown = all(one.has_outgrown(least) for one in self._samples)
@@ -149,9 +162,10 @@ class Searches:
 
 
 def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool], plans: Callable[[], int] = int) -> Job:
-    """The job that searches whenever it is due. The modules, the tasks and `roots` should reach most that lives.
+    """Return the job that searches frozen objects for garbage when a search is due.
 
-    `plans` counts the process's cached plans.
+    Most live objects should be reachable from the modules, the tasks and `roots`. `plans` returns the number of cached
+    plans in the process.
     """
     searches = Searches(Use.now(plans()))
 
@@ -163,7 +177,7 @@ def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool], pla
         if searches.is_due(Use.now(plans()), busy=is_busy()):
             began = time.monotonic()
             freed = await run_preemptible(free_frozen_cycles, [sys.modules, *roots, *asyncio.all_tasks()])
-            log.debug("a search of %.1f s has freed %d frozen objects", time.monotonic() - began, freed)
+            log.debug("garbage search took %.1f s and freed %d frozen objects", time.monotonic() - began, freed)
             searches = Searches(Use.now(plans()))
 
     return Job("frozen garbage", Lifetime.PROCESS, search_if_due, wait, backoff=(SAMPLE_SECONDS, 300.0))

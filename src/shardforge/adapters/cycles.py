@@ -1,8 +1,8 @@
-"""Frees the cycles among frozen objects, in time slices (`docs/internals/scheduling.md`).
+"""Frees reference cycles among frozen objects, in time slices (`docs/internals/scheduling.md`).
 
-A search notes all objects that its roots reach. It then hands the other frozen objects to Python's collector, a few
-thousand at a time. Other work runs meanwhile and changes the objects, so the search may be wrong about any of them.
-That does no harm: the collector frees only what nothing refers to, and the next search finds what this one has missed.
+A search marks all objects that are reachable from its roots. It then passes the other frozen objects to Python's
+collector, a few thousand at a time. Other work runs concurrently and changes the object graph, so any mark can be
+wrong. That is harmless: the collector frees only unreachable objects, and the next search finds what this one missed.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from shardforge.adapters import frozen
 from shardforge.scheduler.yielding import unbroken, yield_point
 
 BATCH: Final = 2_000
-"""The collector gets this many objects at once, or more if they all lie on cycles through one another."""
+"""The number of objects passed to the collector at once. A strongly connected component is never split."""
 _STEP: Final = 64
-"""The objects between two yield points."""
+"""The number of objects visited between yield points."""
 _PAGE_BITS: Final = 16
 _IN_PAGE: Final = (1 << _PAGE_BITS) - 1
 _OBJECT_BITS: Final = 5
-"""An object that the collector tracks takes 32 bytes or more."""
+"""An object that the collector tracks occupies at least 32 bytes."""
 
 
 class Marks:
-    """A set of objects that does not keep them alive. A `set` of their addresses would grow in long steps."""
+    """A set of objects that does not keep them alive. A `set` of addresses would cause long pauses when it resizes."""
 
     def __init__(self) -> None:
         self._pages: dict[int, bytearray] = defaultdict(partial(bytearray, 1 << _PAGE_BITS - _OBJECT_BITS))
@@ -37,7 +37,7 @@ class Marks:
         return self._pages[address >> _PAGE_BITS][(address & _IN_PAGE) >> _OBJECT_BITS] == 1
 
     def add(self, objects: Iterable[object]) -> list[object]:
-        """Mark objects. Returns those that had no mark."""
+        """Mark objects, and return those that were not marked before."""
         pages, added = self._pages, []
         for one in objects:
             address = id(one)
@@ -49,9 +49,9 @@ class Marks:
 
 
 def free_frozen_cycles(roots: Iterable[object]) -> int:
-    """Freeze all objects, and free those that are garbage. Returns their number as the collector counts it.
+    """Freeze all objects, and free those that are garbage. Returns the number freed, as counted by the collector.
 
-    Objects that live although `roots` do not reach them only make the search slower.
+    Live objects that are not reachable from `roots` only make the search slower.
     """
     if not frozen.HAS_RINGS:
         gc.unfreeze()
@@ -77,14 +77,15 @@ def reached_from(roots: Iterable[object]) -> Marks:
 
 
 def components(start: object, marks: Marks) -> Iterator[list[object]]:
-    """Mark all that `start` reaches through unmarked objects, and give it in groups whose members reach one another.
+    """Mark everything reachable from `start` through unmarked objects, and yield its strongly connected components.
 
-    A group comes after all groups that it refers to. Source: Gabow's path-based search for strong components.
+    A component is yielded after all components that it refers to. Source: Gabow's path-based strong component
+    algorithm.
     """
     undecided: list[object] = []
     places: dict[int, int] = {}
     beginnings: list[int] = []
-    """The places in `undecided` at which a group may begin."""
+    """The positions in `undecided` at which a component may start."""
     path: list[tuple[int, Iterator[object]]] = [(-1, iter((start,)))]
     while path:
         yield_point()
@@ -114,9 +115,10 @@ def _referents(*objects: object) -> Iterator[object]:
 
 
 def _batches(portions: Iterable[list[object]], marks: Marks) -> list[list[object]]:
-    """The unmarked objects, and the unmarked ones that they reach. No batch refers to a later one.
+    """Group the unmarked objects, and the unmarked objects that they reach, into batches.
 
-    So the last batch can be freed first, while the earlier ones keep all that it refers to from going in the same step.
+    No batch refers to a later one. The last batch can therefore be freed first, while the earlier batches keep the
+    objects that it refers to from being freed in the same step.
     """
     batches: list[list[object]] = [[]]
     for portion in portions:

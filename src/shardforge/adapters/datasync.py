@@ -1,9 +1,9 @@
-"""fdatasync on threads of the event loop that need no interpreter.
+"""Runs fdatasync on libuv's thread pool, which does not need the GIL.
 
-A Python thread comes back from each system call by waiting for the interpreter's lock, which is held by the thread that
-serves the clients and woken at each of its own turns: a tenth of that thread's time, and more of the other core's, went
-into passing the lock. libuv, inside uvloop, has a pool of its own for calls on files, whose results arrive as events of
-the loop. uvloop hands out its `uv_loop_t`, and its library exports libuv's functions; ctypes calls them.
+A Python thread must reacquire the GIL after each system call. The thread that serves clients holds the GIL, and wakes
+the waiter on each event loop iteration. These handoffs cost a tenth of that thread's time, and more on the other core.
+libuv, inside uvloop, has its own pool for file operations, and delivers their results as loop events. uvloop exposes
+its `uv_loop_t` and exports libuv's functions, which this module calls through ctypes.
 
 Source: libuv's documentation, "File system operations" and "Thread pool work scheduling".
 """
@@ -21,12 +21,12 @@ from typing import Any, Final
 from shardforge.ports import Synced
 
 UV_FS: Final = 6
-"""`uv_req_type` of requests on files."""
+"""The `uv_req_type` of file system requests."""
 
 
 @dataclass(slots=True)
 class _HandOver:
-    """Syncs that were begun together."""
+    """A group of syncs that were started together."""
 
     done: Synced
     left: int
@@ -34,12 +34,14 @@ class _HandOver:
 
 
 _under_way: Final[dict[int, tuple[LoopDatasync, _HandOver, int, _Request]]] = {}
-"""By its address: whose a request is, who waits for it, its file and its memory. Here, because libuv uses the memory
-and calls back whether or not anybody still knows of the loop."""
+"""In-flight requests by address, each with its owner, its group, its file descriptor and its memory.
+
+This is global because libuv uses the memory and calls back even if nothing else references the loop any more.
+"""
 
 
 class _Request(ctypes.Structure):
-    """The public head of `uv_fs_t`, up to the result: the same in every libuv 1.x."""
+    """The public fields of `uv_fs_t` up to `result`. Their layout is the same in every libuv 1.x."""
 
     _fields_ = (
         ("data", ctypes.c_void_p),
@@ -53,7 +55,7 @@ class _Request(ctypes.Structure):
 
 
 class LoopDatasync:
-    """fdatasync for one running loop; see `of`. Belongs to the loop's thread."""
+    """Runs fdatasync for one event loop. Create it with `of`, and use it only on the loop's thread."""
 
     def __init__(self, library: ctypes.PyDLL, loop: asyncio.AbstractEventLoop, pointer: int) -> None:
         self._library = library
@@ -73,11 +75,11 @@ class LoopDatasync:
 
     @classmethod
     def of(cls, loop: asyncio.AbstractEventLoop) -> LoopDatasync | None:
-        """One for this loop; None where the loop is not uvloop's, or its libuv is not as it is known here."""
+        """Return an instance for `loop`, or None if it is not a uvloop loop or its libuv has an unexpected layout."""
         try:
             from uvloop import loop as uv
 
-            if not isinstance(loop, uv.Loop):  # uvloop itself takes the argument at its word
+            if not isinstance(loop, uv.Loop):  # uvloop does not check the argument's type
                 return None
             capsule = uv.libuv_get_loop_t_ptr(loop)
             pointer = ctypes.pythonapi.PyCapsule_GetPointer
@@ -88,7 +90,7 @@ class LoopDatasync:
         return found if found._is_known() else None
 
     def _is_known(self) -> bool:
-        """Whether a request that fails at once is answered, and filled in, as `_Request` says."""
+        """Verify the layout of `_Request` by making a request that fails immediately and checking its fields."""
         memory = ctypes.create_string_buffer(self._size)
         answer = self._library.uv_fs_fdatasync(self._pointer, memory, -1, None)
         request = _Request.from_buffer(memory)
@@ -96,7 +98,7 @@ class LoopDatasync:
         return bool(known and answer == request.result == -errno.EBADF)
 
     def begin(self, descriptors: Sequence[int], done: Synced) -> None:
-        """Sync files. Each has a request of its own, because one thread would sync them one after the other."""
+        """Start syncing files. Each gets its own request, because a single thread would sync them sequentially."""
         syncs = _HandOver(done, len(descriptors), {})
         for descriptor in descriptors:
             request = self._spare.pop() if self._spare else _Request.from_buffer(bytearray(self._size))

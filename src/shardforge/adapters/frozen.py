@@ -1,7 +1,8 @@
-"""Lists frozen objects a few at a time, and thaws chosen ones. The module `gc` can do either only for all at once.
+"""Lists frozen objects incrementally, and thaws selected ones. The `gc` module can do both only for all at once.
 
-CPython keeps the objects of a generation in a ring. The two words before each object point to its neighbours, and the
-ring's head lies in the interpreter's state. This module reads one of those words, and never writes one.
+CPython keeps the objects of each generation in a circular linked list, called a ring here. The two words before each
+object point to its neighbours, and the ring's head is in the interpreter state. This module reads one of those words,
+and never writes to them.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _WORD: Final = ctypes.sizeof(ctypes.c_size_t)
 _FLAGS: Final = 3
 """The collector keeps flags in these bits of a pointer."""
 _STATE_BYTES: Final = 1 << 15
-"""The heads of all rings lie in this first part of the interpreter's state, and no object does."""
+"""All ring heads are within this many bytes of the start of the interpreter state, and no object is."""
 _PORTION: Final = 256
 _PORTION_MAX: Final = 4096
 
@@ -28,12 +29,12 @@ _track: Final = _by_address(("PyObject_GC_Track", ctypes.pythonapi))
 
 
 def freeze_and_list() -> Iterator[list[object]]:
-    """Freeze all objects now. The result gives those that still live, in portions, except for tuples.
+    """Freeze all objects now, and return an iterator over batches of those that are still alive, except tuples.
 
-    Other code may run between two portions. Tuples are left out because Python cannot enlarge one that is still being
-    filled while somebody else holds it. A cycle always has a member of another type.
+    Other code may run between batches. Tuples are skipped because Python cannot resize a tuple under construction while
+    something else references it. A cycle always contains an object of another type.
     """
-    assert HAS_RINGS, "the caller has asked"
+    assert HAS_RINGS, "the caller must check HAS_RINGS"
     gc.freeze()
     last: list[object] = []
     gc.freeze()
@@ -47,7 +48,7 @@ def _portions_before(current: object) -> Iterator[list[object]]:
     passed = 0
     while True:
         link = ctypes.c_size_t.from_address(id(current) - _WORD)
-        # Nothing is called from here until `current` holds the neighbour, so no other thread can free it meanwhile.
+        # No calls are made until `current` references the neighbour, so no other thread can free it in between.
         before = link.value & ~_FLAGS
         if not before or _state <= before < _state + _STATE_BYTES:
             break
@@ -57,7 +58,7 @@ def _portions_before(current: object) -> Iterator[list[object]]:
         if issubclass(type(current), tuple):
             continue
         portion.append(current)
-        # The walk avoids resting on a list, because `scheduler/freeing.py` may take that out of the ring meanwhile.
+        # Avoid pausing on a list, because `scheduler/freeing.py` could remove it from the ring during the pause.
         if passed >= (_PORTION_MAX if issubclass(type(current), list) else _PORTION):
             yield portion
             portion, passed = [], 0
@@ -65,10 +66,10 @@ def _portions_before(current: object) -> Iterator[list[object]]:
 
 
 def thaw(objects: Sequence[object]) -> None:
-    """Make objects young again. Each of them must be tracked by the collector, or have been so before."""
+    """Move objects back to the young generation. Each must be tracked by the collector, now or previously."""
     addresses, was_enabled = list(map(id, objects)), gc.isenabled()
-    # Tracking an object twice is fatal, and other code may track one that it finds untracked. So no Python code may
-    # run between the two calls: neither a loop nor the finalizers of a collection.
+    # Tracking an object twice is fatal, and other code can track an object that it finds untracked. So no Python code
+    # may run between the two calls, including a loop or the finalizers of a collection.
     gc.disable()
     deque(zip(map(_untrack, addresses), map(_track, addresses), strict=True), maxlen=0)
     if was_enabled:
@@ -76,8 +77,8 @@ def thaw(objects: Sequence[object]) -> None:
 
 
 def _is_layout_known() -> bool:
-    """Whether the two youngest objects are linked to each other and to a head as described. No pointer is followed."""
-    if sys.getsizeof([]) - [].__sizeof__() != 2 * _WORD:  # a Python without the GIL keeps no rings
+    """Check that two new objects link to each other and to a ring head as expected, without following any pointer."""
+    if sys.getsizeof([]) - [].__sizeof__() != 2 * _WORD:  # free-threaded Python has no rings
         return False
     pair: list[list[object]] = [[], []]
     first, last = (id(one) - 2 * _WORD for one in pair)
@@ -87,4 +88,4 @@ def _is_layout_known() -> bool:
 
 
 HAS_RINGS: Final = any(_is_layout_known() for _ in range(10))
-"""Whether this module can be used. One check may fail because another thread makes an object meanwhile."""
+"""Whether this module can be used. A single check can fail if another thread allocates an object concurrently."""

@@ -1,6 +1,7 @@
-"""Copies in memory of the files that libpq reads for a connection: passwords, certificates and keys.
+"""Makes in-memory copies of the files that libpq reads for a connection: passwords, certificates and keys.
 
-psycopg holds the GIL while libpq opens them, so a file that hangs would block the event loop from any thread.
+psycopg holds the GIL while libpq opens them, so a hung file system would block the event loop from any thread.
+
 Source: PostgreSQL's manual, "Parameter Key Words" and "SSL Client File Usage".
 """
 
@@ -26,11 +27,11 @@ _MFD_CLOEXEC: Final = 1
 
 
 class LibpqFiles:
-    """The files of one connection attempt. Its constructor blocks."""
+    """The file copies for one connection attempt. The constructor blocks."""
 
     def __init__(self, parameters: dict[str, str]) -> None:
         self.parameters: dict[str, str] = {}
-        """The parameters that name the copies."""
+        """The connection parameters that point to the copies."""
         self._originals: dict[str, str] = {}
         self._copies: list[IO[bytes]] = []
         for name, path in _paths(parameters).items():
@@ -38,7 +39,7 @@ class LibpqFiles:
                 self.parameters[name], self._originals[stand_in] = stand_in, path
 
     def _stand_in(self, name: str, path: str) -> str:
-        """The path that libpq gets instead. Empty: it gets the original, which has just answered without hanging."""
+        """Return the path to give libpq instead, or "" to use the original, which was just accessed without hanging."""
         try:
             with Path(path).open("rb") as file:
                 status, content = os.fstat(file.fileno()), file.read(FILE_BYTES_MAX)
@@ -52,13 +53,13 @@ class LibpqFiles:
         self._copies.append(copy)
         copy.write(content)
         copy.flush()
-        # libpq refuses secrets that others can read, but lets the group read a key that root owns.
+        # libpq rejects secrets that others can read, but allows group read access to a key that root owns.
         is_shared_key = name == "sslkey" and status.st_uid == 0
         os.fchmod(copy.fileno(), stat.S_IRUSR | status.st_mode & (0o037 if is_shared_key else 0o077))
         return f"/proc/self/fd/{copy.fileno()}"
 
     def with_original_paths(self, message: str) -> str:
-        """A message of libpq with the paths that the user knows."""
+        """Replace the paths of the copies in a libpq message with the original paths."""
         for stand_in, path in self._originals.items():
             message = message.replace(f'"{stand_in}"', f'"{path}"')
         return message
@@ -70,7 +71,7 @@ class LibpqFiles:
 
 
 def _file_in_memory(name: str) -> IO[bytes]:
-    """Portable builds of Python, such as conda-forge's, lack `os.memfd_create`."""
+    """Call memfd_create through ctypes, because portable Python builds such as conda-forge's lack `os.memfd_create`."""
     descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _MFD_CLOEXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -78,7 +79,7 @@ def _file_in_memory(name: str) -> IO[bytes]:
 
 
 def _paths(parameters: dict[str, str]) -> dict[str, str]:
-    """The files that libpq would choose. A service file may replace the defaults, so those are then left to libpq."""
+    """Return the paths that libpq would use. A service file can override the defaults, so those are then omitted."""
     has_service = parameters.get("service") or os.environ.get("PGSERVICE")
     has_crl_folder = parameters.get("sslcrldir") or os.environ.get("PGSSLCRLDIR")
     found = {}
@@ -86,7 +87,7 @@ def _paths(parameters: dict[str, str]) -> dict[str, str]:
         path = parameters.get(name, "" if has_service else os.environ.get(variable, ""))
         if not (path or has_service or (name == "sslcrl" and has_crl_folder)):
             path = os.path.expanduser(default)  # noqa: PTH111 - Path raises an error for a user without a home
-        is_keyword = (name, path) == ("sslrootcert", "system") or (name == "sslkey" and ":" in path)  # an engine's key
+        is_keyword = (name, path) == ("sslrootcert", "system") or (name == "sslkey" and ":" in path)  # an engine key
         if path and not is_keyword:
             found[name] = path
     return found

@@ -1,4 +1,4 @@
-"""The destinations of logs: files that are rotated, and standard streams. Every call may block."""
+"""Defines the destinations for logs: rotating files and standard streams. Every call can block."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.adapters.log_writer import HANG_SECONDS, HANGS
 from shardforge.storage.private_files import open_private
 
 _APPEND: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
-"""Without O_NONBLOCK, a named pipe would hold the thread even after it was replaced."""
+"""Without O_NONBLOCK, a named pipe would keep the thread blocked even after it was replaced."""
 
 
 def _write_some(descriptor: int, data: memoryview) -> int:
@@ -29,14 +29,16 @@ def _write_some(descriptor: int, data: memoryview) -> int:
 
 
 def _ends_within_line(path: Path) -> bool:
-    with suppress(OSError), path.open("rb") as file:  # a log need not be readable for its writer
+    with suppress(OSError), path.open("rb") as file:  # the writer may lack read access to the log
         file.seek(-1, os.SEEK_END)
         return file.read(1) != b"\n"
     return False
 
 
 class FileSink:
-    """Appends to the file that has a name now, so others may rename, remove or truncate it without a signal."""
+    """Appends to whichever file is at the path, so others can rename, remove or truncate it without sending a
+    signal.
+    """
 
     def __init__(self, path: Path) -> None:
         self.size = 0
@@ -44,14 +46,14 @@ class FileSink:
         self._descriptor = -1
         self._opened: os.stat_result | None = None
         self._written = 0
-        """The part of the data that a failed attempt has written."""
+        """The number of bytes of the data that a failed attempt has already written."""
         self._is_torn = False
-        """Whether the file ended within a line when it was opened, as after a crash on a full disk."""
+        """Whether the file ended mid-line when it was opened, for example after a crash on a full disk."""
 
     def write(self, data: bytes) -> None:
         """Append whole lines. Raises OSError."""
         if self._reopen_if_moved():
-            self._written = data.rfind(b"\n", 0, self._written) + 1  # a torn line is repeated whole
+            self._written = data.rfind(b"\n", 0, self._written) + 1  # rewrite a partial line in full
         if not self._written:
             self._make_room(data)
         if self._is_torn:
@@ -64,10 +66,10 @@ class FileSink:
         self._written = 0
 
     def _make_room(self, data: bytes) -> None:
-        """Enforce the bound of the file. Raises OSError."""
+        """Enforce the file's size limit. Raises OSError."""
 
     def _reopen_if_moved(self) -> bool:
-        """Whether the earlier lines have left the file. Raises OSError."""
+        """Reopen the file if it was replaced. Returns whether it was reopened or truncated. Raises OSError."""
         with suppress(FileNotFoundError):
             if self._opened is not None and os.path.samestat(named := self._path.stat(), self._opened):
                 has_shrunk, self.size = named.st_size < self.size, named.st_size
@@ -80,7 +82,7 @@ class FileSink:
         return True
 
     def close(self) -> None:
-        """Release the file."""
+        """Close the file."""
         descriptor, self._descriptor, self._opened = self._descriptor, -1, None
         if descriptor >= 0:
             with suppress(OSError):
@@ -88,7 +90,7 @@ class FileSink:
 
 
 class RotatingSink(FileSink):
-    """A file that gets the suffix `.1` when it has `max_bytes`, unless that is 0."""
+    """A file that is renamed with the suffix `.1` when it reaches `max_bytes`. Zero disables rotation."""
 
     def __init__(self, path: Path, max_bytes: int) -> None:
         super().__init__(path)
@@ -96,7 +98,7 @@ class RotatingSink(FileSink):
 
     def _make_room(self, data: bytes) -> None:
         if 0 < self._max_bytes <= self.size:
-            # Processes that share the file must rotate it once. Closing it releases the lock.
+            # The lock keeps processes that share the file from rotating it twice. Closing the file releases it.
             fcntl.flock(self._descriptor, fcntl.LOCK_EX)
             try:
                 if not self._reopen_if_moved():
@@ -114,10 +116,10 @@ class StreamSink:
         self._written = 0
 
     def write(self, data: bytes) -> None:
-        """Write in pieces that a pipe does not interleave, and that end with a line. Raises OSError."""
+        """Write in chunks that end at a line boundary and that a pipe writes atomically. Raises OSError."""
         try:
             descriptor = self._stream.fileno()  # a blocked write would hold the stream's lock at exit
-        except OSError, ValueError, AttributeError:  # a program has put an object in its place, or has closed it
+        except OSError, ValueError, AttributeError:  # the stream was replaced or closed
             with suppress(ValueError, AttributeError):
                 self._stream.write(data.decode())
             return
@@ -127,4 +129,4 @@ class StreamSink:
         self._written = 0
 
     def close(self) -> None:
-        """The stream stays open."""
+        """Leave the stream open."""

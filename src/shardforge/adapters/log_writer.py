@@ -1,4 +1,4 @@
-"""Writes the lines of one log on a thread of its own, so that a file that hangs stops nothing else.
+"""Writes one log on a dedicated thread, so that a hung file blocks nothing else.
 
 Lines that cannot be written stay queued, and the thread retries. The queue is bounded, and dropped lines are counted.
 """
@@ -19,10 +19,10 @@ from shardforge.unpatched import perf_counter
 
 QUEUE_BYTES: Final = 2 << 20
 HANG_SECONDS: Final = 5.0
-HANGS: Final = "a write does not return"
+HANGS: Final = "a write is hanging"
 RETRY_SECONDS: Final = 0.5
 DRAIN_SECONDS: Final = 2.0
-"""The longest wait for the last lines, when a log is closed or the process exits."""
+"""The maximum wait for queued lines when a log is closed or the process exits."""
 
 log = logging.getLogger("shardforge.logs")
 
@@ -31,21 +31,21 @@ class Sink(Protocol):
     """The destination of a log. Only the writer's thread calls it."""
 
     def write(self, data: bytes) -> None:
-        """Write whole lines. Raises OSError, and is then called with the same data again."""
+        """Write whole lines. After raising OSError, it is called again with the same data."""
         ...
 
     def close(self) -> None:
-        """Release the file."""
+        """Close the file."""
         ...
 
 
 class LogWriter:
-    """The queue and the thread of one log. Any thread may call it."""
+    """The queue and writer thread of one log. Thread-safe."""
 
     def __init__(self, name: str, sink: Sink, *, queue_bytes: int = QUEUE_BYTES, lossless: bool = False) -> None:
-        """A full queue drops its oldest lines, because the last ones explain a crash.
+        """A full queue drops its oldest lines, because the newest ones explain a crash.
 
-        A `lossless` writer drops and reports nothing. Its owner does both, by `is_full` and `problem`.
+        A `lossless` writer neither drops lines nor reports errors. Its owner does both, using `is_full` and `problem`.
         """
         self.name = name
         self.dropped = 0
@@ -69,12 +69,12 @@ class LogWriter:
 
     @property
     def problem(self) -> str:
-        """Why lines are not being written; empty while they are."""
+        """The reason why lines cannot be written, or "" if they can."""
         return self._error or (HANGS if self._seconds_writing() >= HANG_SECONDS else "")
 
     @property
     def is_full(self) -> bool:
-        """Whether the queue has reached its bound."""
+        """Whether the queue has reached its size limit."""
         return self._bytes >= self._queue_bytes
 
     def _seconds_writing(self) -> float:
@@ -82,7 +82,7 @@ class LogWriter:
         return 0.0 if since is None else perf_counter() - since
 
     def put(self, line: bytes) -> None:
-        """Queue a line. An empty one only has the file opened."""
+        """Queue a line. An empty line only causes the file to be opened."""
         with self._changed:
             while self.is_full and not self._lossless:
                 self._bytes -= len(self._lines.popleft())
@@ -100,18 +100,18 @@ class LogWriter:
     def _wake(self) -> None:
         self._changed.notify_all()
         if not self._has_thread:
-            with suppress(RuntimeError):  # the interpreter exits, or has no thread to spare; the next line retries
+            with suppress(RuntimeError):  # at exit, or out of threads; the next line retries
                 threading.Thread(target=self._work, name=f"log {self.name}", daemon=True).start()
                 self._has_thread = True
 
     def drain(self) -> bool:
-        """Block until all lines are written, but not for long; whether they are."""
+        """Wait for a limited time until all lines are written. Returns whether they were."""
         with self._changed:
             seconds = 2 * RETRY_SECONDS if self._error else DRAIN_SECONDS - self._seconds_writing()
             return self._changed.wait_for(lambda: not (self._lines or self._has_batch), seconds)
 
     def close(self) -> bool:
-        """`drain`, and end the thread."""
+        """Drain the queue and stop the thread."""
         is_drained = self.drain()
         _writers.discard(self)
         with self._changed:
@@ -129,7 +129,7 @@ class LogWriter:
         self._sink.close()
 
     def _write_batch(self) -> bool:
-        """Wait for lines and write them, however many attempts that takes. False once the writer is closed."""
+        """Wait for lines and write them, retrying until that succeeds. Returns False once the writer is closed."""
         with self._changed:
             self._has_batch = False
             self._changed.notify_all()
@@ -168,13 +168,13 @@ _writers: Final[WeakSet[LogWriter]] = WeakSet()
 
 
 def drain_all() -> None:
-    """Block until all logs have their last lines, but not for long. Call it before `os._exit`."""
+    """Wait for a limited time until all logs are written. Call this before `os._exit`."""
     for writer in list(_writers):
         writer.drain()
 
 
 def _forget_threads() -> None:
-    """A fork has none of its parent's threads, and must not repeat its lines."""
+    """Reset the writers in a forked child, which has none of its parent's threads and must not repeat its lines."""
     for writer in _writers:
         writer._reset()
 

@@ -1,7 +1,7 @@
-"""system.log, query.log and error.log: one JSON object a line, by structlog over logging.
+"""Writes system.log, query.log and error.log as one JSON object per line, using structlog on top of logging.
 
-system.log also goes to standard error in a form for people. The level can be changed while running.
-A handler only formats and queues its lines. A `LogWriter` writes them.
+system.log is also written to standard error in a human-readable form. Its level can be changed at run time. A handler
+only formats and queues lines, and a `LogWriter` writes them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _CHAIN: list[structlog.typing.Processor] = [
 
 
 class _Queued(logging.Handler):
-    """Hands the lines to a writer."""
+    """A handler that queues formatted lines on a `LogWriter`."""
 
     def __init__(self, writer: LogWriter, formatter: logging.Formatter) -> None:
         super().__init__()
@@ -38,13 +38,13 @@ class _Queued(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             self.writer.put(f"{self.format(record)}\n".encode(errors="backslashreplace"))
-        except Exception:  # noqa: BLE001 - a log must not fail the work that it reports
+        except Exception:  # noqa: BLE001 - a logging error must not fail the work being logged
             self.handleError(record)
 
 
 def _file(path: Path, max_bytes: int) -> _Queued:
     writer = LogWriter(path.name, RotatingSink(path, max_bytes))
-    writer.put(b"")  # the file exists from the start
+    writer.put(b"")  # create the file immediately
     processors: list[structlog.typing.Processor] = [
         structlog.stdlib.ProcessorFormatter.remove_processors_meta,
         structlog.processors.JSONRenderer(ensure_ascii=False),
@@ -53,13 +53,13 @@ def _file(path: Path, max_bytes: int) -> _Queued:
 
 
 def console(prefix: str = "") -> _Queued:
-    """A handler for standard error. `prefix` stands before each line, and names one of several processes."""
+    """Return a handler for standard error. `prefix` precedes each message, to identify one of several processes."""
     stream = sys.stderr if isinstance(sys.stderr, QueuedStream) else QueuedStream("stderr", sys.stderr)
     return _Queued(stream.writer, logging.Formatter(f"%(asctime)s %(levelname)s {prefix}%(message)s"))
 
 
 def speak_early() -> None:
-    """Write to standard error until there are `LogFiles`: a node may wait for its cluster before it has a folder."""
+    """Log to standard error until `LogFiles` exists. A node may wait for its cluster before it has a directory."""
     handler = console()
     handler.name = _EARLY
     logging.getLogger(ROOT).addHandler(handler)
@@ -71,10 +71,10 @@ def set_level(level: str) -> None:
 
 
 class LogFiles:
-    """Writes the logs into a folder until it is closed."""
+    """Writes the logs to files in a directory until it is closed."""
 
     def __init__(self, folder: Path, level: str, prefix: str, max_bytes: int) -> None:
-        """`prefix`: see `console`."""
+        """See `console` for `prefix`."""
         root = logging.getLogger(ROOT)
         root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
         files = {ROOT: "system.log", **FILES}
@@ -88,7 +88,7 @@ class LogFiles:
         self.writers = [handler.writer for _, handler in self._handlers]
 
     def close(self) -> None:
-        """Write the last lines, unless that takes long, and close the files."""
+        """Flush the queued lines, waiting for a limited time, and close the files."""
         for logger, handler in self._handlers:
             logger.removeHandler(handler)
             if handler.writer is not getattr(sys.stderr, "writer", None):  # a server's stream outlives its node

@@ -1,7 +1,8 @@
-"""Logs and counts each turn of a server's event loop that takes long, with its cause.
+"""Logs and counts the long iterations ("turns") of a server's event loop, with their causes.
 
-A timer of the loop rings ten times a second, so a turn itself costs nothing. A long turn shows as a gap between two
-rings. A thread notes what the loop is running while a ring is overdue, and the processor times tell the rest.
+A timer on the loop fires ten times a second, so individual turns incur no overhead. A long turn appears as a gap
+between two firings. While the timer is overdue, a watchdog thread records what the loop is running. CPU times are used
+to classify the cause.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from shardforge.shard.host.rest import in_step
 LONG_SECONDS: Final = 0.25
 RING_SECONDS: Final = 0.1
 OVERDUE_SECONDS: Final = 0.2
-"""The thread looks at the loop when its last ring is this old."""
+"""The watchdog inspects the loop when the timer has not fired for this time."""
 LINES_AT_ONCE: Final = 10
 LINE_SECONDS: Final = 10.0
-"""After `LINES_AT_ONCE` lines the log gets only one in this time, about the longest turn that is still untold."""
+"""After a burst of `LINES_AT_ONCE` lines, one line is logged per this interval, for the longest unreported turn."""
 _FRAMES: Final = 3
 _LOOP: Final = asyncio.Runner.run.__code__
-"""The function that runs the loop. It and its callers say nothing about a turn."""
+"""The function that runs the loop. It and its callers are omitted from reported stacks."""
 
 COLLECTION: Final = "collection"
 STATEMENT: Final = "statement"
@@ -40,36 +41,36 @@ CALLBACK: Final = "callback"
 NOT_RUNNING: Final = "not_running"
 
 counts: Final = dict.fromkeys((COLLECTION, STATEMENT, TASK, CALLBACK, NOT_RUNNING), 0)
-"""The long turns of this process, by their cause."""
+"""The number of long turns in this process, by cause."""
 
 log = logging.getLogger("shardforge.node")
 
 
 class Work(NamedTuple):
-    """What the loop was seen to run."""
+    """What the watchdog saw the loop running."""
 
     kind: str = CALLBACK
     name: str = ""
     place: str = ""
-    """The innermost functions. Compiled ones are missing, because they have no frames."""
+    """The innermost stack frames. Compiled functions are missing, because they have no frames."""
 
     def __str__(self) -> str:
         return f"a {self.kind}" + (f" ({self.name})" if self.name else "") + (f" in {self.place}" if self.place else "")
 
 
 class Turn(NamedTuple):
-    """The time between two rings, in seconds."""
+    """The interval between two timer firings. Times are in seconds."""
 
     seconds: float
     ran: float
-    """The processor time of the loop's thread."""
+    """The CPU time of the loop's thread."""
     collected: float
-    """The processor time of collections. One on another thread holds the loop too."""
+    """The CPU time of garbage collections. A collection on another thread also blocks the loop."""
     work: Work
 
     @property
     def cause(self) -> str:
-        """A key of `counts`. Work that would make a long turn on a free core is the cause also on a crowded one."""
+        """The key in `counts`. Work that would cause a long turn on an idle core is also blamed on a contended one."""
         if max(self.ran, self.collected) < min(self.seconds / 2, LONG_SECONDS):
             return NOT_RUNNING
         return COLLECTION if self.collected > self.ran / 2 else self.work.kind
@@ -78,30 +79,32 @@ class Turn(NamedTuple):
         if self.cause == COLLECTION:
             why = f"garbage collection took {self.collected * 1000:.0f} ms"
         elif self.cause == NOT_RUNNING:
-            why = "the process did not run, or waited in a call"
-            why += "" if self.work == Work() else f"; it was amid {self.work}"
+            why = "the process was not running, or was in a blocking call"
+            why += "" if self.work == Work() else f", during {self.work}"
         else:
-            why = f"it ran {self.work}"
-        return f"the event loop was held for {self.seconds * 1000:.0f} ms, {self.ran * 1000:.0f} on a processor: {why}"
+            why = f"it was running {self.work}"
+        return (
+            f"the event loop was blocked for {self.seconds * 1000:.0f} ms, {self.ran * 1000:.0f} on a processor: {why}"
+        )
 
 
 class Lines:
-    """Decides which long turns get a line of the log."""
+    """Rate-limits the log lines about long turns."""
 
     def __init__(self) -> None:
         self._spent_until = 0.0
-        """Each line moves this on by `LINE_SECONDS`."""
+        """Each logged line advances this by `LINE_SECONDS`."""
         self._longest: Turn | None = None
         self._untold = 0
 
     def add(self, turn: Turn) -> None:
-        """A long turn has ended."""
+        """Record a long turn."""
         self._untold += 1
         if self._longest is None or turn.seconds > self._longest.seconds:
             self._longest = turn
 
     def take(self, now: float) -> str:
-        """The line that is to be written now; empty if there is none."""
+        """Return the line to log now, or "" if there is none."""
         if self._longest is None or self._spent_until > now + (LINES_AT_ONCE - 1) * LINE_SECONDS:
             return ""
         more = f" (the longest of {self._untold} such turns)" if self._untold > 1 else ""
@@ -111,19 +114,19 @@ class Lines:
 
 
 class LongTurns:
-    """Watches the running event loop, within `with`."""
+    """A context manager that monitors the running event loop."""
 
     def __init__(self, times: CollectionTimes, statement: Callable[[], str]) -> None:
-        """`statement` names the statement that the loop is running, if there is one. Another thread calls it."""
+        """`statement` returns the statement that the loop is running, if any. It is called from another thread."""
         self._times = times
         self._statement = statement
         self._loop = asyncio.get_running_loop()
         self._loop_thread = threading.get_ident()
         self._lines = Lines()
         self._last = self._read()
-        """The clock and the processor times at the last ring."""
+        """The clock and the CPU times when the timer last fired."""
         self._seen = (0.0, Work())
-        """The ring after which the thread has last looked at the loop, and what it saw."""
+        """The firing time that preceded the watchdog's last inspection, and the work that it saw."""
         self._timer: asyncio.Handle | None = None
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="long turns", daemon=True)
@@ -174,7 +177,7 @@ class LongTurns:
 
 
 def _place(innermost: FrameType) -> str:
-    """The innermost functions. The alarm is left out: it rings all the time amid work that is late."""
+    """Format the innermost frames, omitting the alarm's handler, which runs constantly while work is overrunning."""
     places = ((frame.f_code, line) for frame, line in walk_stack(innermost) if frame.f_globals is not vars(alarm))
     shown = islice(takewhile(lambda place: place[0] is not _LOOP, places), _FRAMES)
     return " < ".join(f"{code.co_qualname} ({Path(code.co_filename).name}:{line})" for code, line in shown)

@@ -1,4 +1,4 @@
-"""Prometheus text at `monitoring.metrics_port`: the node's own counters, read when scraped."""
+"""Exports Prometheus metrics at `monitoring.metrics_port`. The node's counters are read at scrape time."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from shardforge.telemetry.labels import exported
 StoreMetrics = Callable[[], Mapping[str, Any]]
 
 SCRAPE_SECONDS = 3.0
-"""How long the first process of a machine waits for the metrics of another."""
+"""The timeout for a machine's first process to scrape one of the other processes."""
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -55,9 +55,10 @@ def _samples(value: Any) -> tuple[Sequence[str], Iterable[tuple[Sequence[str], f
 
 
 class NodeCollector(Collector):
-    """Turns a node's metrics into metric families. Counters of groups and store end in `_total`; the rest are gauges.
+    """Converts a node's metrics to Prometheus metric families.
 
-    A figure whose value is a mapping becomes one sample a shard.
+    Group and store metrics whose names end in `_total` are counters, and the rest are gauges. A metric whose value is a
+    mapping becomes one sample per shard.
     """
 
     def __init__(self, telemetry: Telemetry, store: StoreMetrics) -> None:
@@ -65,7 +66,7 @@ class NodeCollector(Collector):
         self._store = store
 
     def collect(self) -> Iterator[Metric]:
-        """The families, as Prometheus scrapes them."""
+        """Yield the metric families for a scrape."""
         yield from self._sessions()
         yield from _pauses()
         for name, value in sorted(self._store().items()):
@@ -127,7 +128,7 @@ def _pauses() -> Iterator[Metric]:
     for cause, count in long_turns.counts.items():
         turns.add_metric([cause], count)
     yield turns
-    meaning = "processor time of the longest garbage collection"
+    meaning = "CPU time of the longest garbage collection"
     yield GaugeMetricFamily("shardforge_longest_collection_seconds", meaning, value=collection_times.longest)
 
 
@@ -139,7 +140,7 @@ def _by_reason(name: str, meaning: str, counts: Mapping[str, float]) -> Metric:
 
 
 class MachineCollector(Collector):
-    """The metrics of all processes of a machine, each with its node as a label. The others are asked at their ports."""
+    """Merges the metrics of all processes on a machine, labelled by node. The other processes are scraped over HTTP."""
 
     def __init__(
         self, own: Collector, node: Callable[[], int], host: str, others: Callable[[], Mapping[int, int]]
@@ -150,18 +151,18 @@ class MachineCollector(Collector):
         self._others = others
 
     def collect(self) -> Iterator[Metric]:
-        """The families, each once."""
+        """Yield each merged metric family once."""
         ports = self._others()
         with ThreadPoolExecutor(len(ports) or 1) as pool:
             scraped = pool.map(self._scrape, ports.values())
             found = {self._node(): list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
-        up = GaugeMetricFamily("shardforge_process_up", "whether the process has answered", labels=["node"])
+        up = GaugeMetricFamily("shardforge_process_up", "whether the process responded", labels=["node"])
         merged: dict[str, Metric] = {up.name: up}
         for node, families in found.items():
             up.add_metric([str(node)], bool(families))
             for family in families:
                 whole = merged.setdefault(family.name, Metric(family.name, family.documentation, family.type))
-                # A lag keeps its own label `node`, which names the follower.
+                # A lag metric keeps its own `node` label, which identifies the follower.
                 whole.samples += [one._replace(labels={"node": str(node), **one.labels}) for one in family.samples]
         yield from merged.values()
 
@@ -183,12 +184,12 @@ def _registry(telemetry: Telemetry, store: StoreMetrics) -> CollectorRegistry:
 
 
 def metrics_text(telemetry: Telemetry, store: StoreMetrics) -> str:
-    """The node's metrics as Prometheus reads them."""
+    """Return the node's metrics in the Prometheus text format."""
     return generate_latest(_registry(telemetry, store)).decode()
 
 
 class Exposition:
-    """The answers at /metrics."""
+    """Renders the responses for /metrics."""
 
     def __init__(
         self,
@@ -198,14 +199,14 @@ class Exposition:
         host: str,
         others: Callable[[], Mapping[int, int]] | None,
     ) -> None:
-        """`others` gives the metrics ports of the machine's other processes, if this `node` answers for all."""
+        """If this `node` reports for the whole machine, `others` returns the metrics ports of the other processes."""
         self._registry = own = _registry(telemetry, store)
         if others is not None:
             self._registry = CollectorRegistry()
             self._registry.register(MachineCollector(own, node, host, others))
 
     def render(self, accepted: str, names: Sequence[str]) -> tuple[bytes, str]:
-        """The metrics, all or those of these names, and their content type. Blocks."""
+        """Return the encoded metrics, restricted to `names` if given, and their content type. Blocks."""
         encode, content_type = choose_encoder(accepted)
         registry: Any = self._registry.restricted_registry(names) if names else self._registry
         return encode(registry), content_type

@@ -1,11 +1,11 @@
-"""Room for deeply nested statements: the interpreter's recursion limit, with a stack that bears it.
+"""Raises the recursion limit for deeply nested statements, and provides a stack large enough for it.
 
-Parsing, binding, planning and evaluating walk trees by recursion. Python counts calls; those that go through C (sorting
-keys, comparing tuples, decoding JSON) also need the thread's stack, so the limit is raised only as far as the stack of
-the main thread can follow. Beyond the limit a statement fails with 54001, never the process.
+Parsing, binding, planning and evaluation traverse trees recursively. Python limits the number of calls, but calls that
+pass through C (sort keys, tuple comparison, JSON decoding) also consume the thread's stack. So the limit is raised only
+as far as the main thread's stack allows. Beyond the limit a statement fails with 54001, and the process survives.
 
-The interpreter's own check of the stack must not be reached. Near that end it postpones the freeing of objects, and a
-switch of greenlets with such objects pending crashes the process (greenlet 3.5).
+The interpreter's own stack check must never be reached. Near that limit it defers freeing objects, and switching
+greenlets while such objects are pending crashes the process (greenlet 3.5).
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ import sys
 import threading
 
 STACK_BYTES = 64 * 1024 * 1024
-"""Well inside the gap that the kernel leaves below the main thread's stack, whatever the soft limit was."""
+"""Well within the gap that the kernel leaves below the main thread's stack, regardless of the soft limit."""
 BYTES_PER_CALL = 8 * 1024
-"""More than any way through C takes from one Python call to the next; measured: 1.3 kB by `map`, 5.5 kB by `sorted`."""
+"""An upper bound on the C stack used per Python call. Measured: 1.3 kB through `map`, 5.5 kB through `sorted`."""
 CALLS_MAX = 8_000
 CALLS_MIN = 1_600
-"""A level of PL/pgSQL takes three calls or more, and programs count on nearly 500 levels."""
+"""Each PL/pgSQL nesting level takes at least three calls, and applications rely on nearly 500 levels."""
 
 _starting = threading.Lock()
 
 
 def allow_nested_routines() -> None:
-    """Raise the recursion limit as little as a node needs, also in a process that is the user's."""
+    """Raise the recursion limit to the minimum that a node needs. This is also done in a user's own process."""
     sys.setrecursionlimit(max(sys.getrecursionlimit(), CALLS_MIN))
 
 
 def start_with_deep_stack(thread: threading.Thread) -> None:
-    """Start a thread on which nodes run. The default stack may have only 2 MB."""
+    """Start a thread that will run nodes. The default stack can be as small as 2 MB."""
     with _starting:
         before = threading.stack_size(STACK_BYTES)
         try:
@@ -42,12 +42,12 @@ def start_with_deep_stack(thread: threading.Thread) -> None:
 
 
 def allow_deep_statements() -> int:
-    """Raise the recursion limit in the main thread of a server; returns the limit in force."""
+    """Raise the recursion limit in a server's main thread, and return the resulting limit."""
     if threading.current_thread() is not threading.main_thread():
         return sys.getrecursionlimit()
     soft, hard = resource.getrlimit(resource.RLIMIT_STACK)
     wanted = STACK_BYTES if hard == resource.RLIM_INFINITY else min(STACK_BYTES, hard)
-    # Elsewhere the size of the stack is fixed when the program starts, and macOS may refuse the call.
+    # On other systems the stack size is fixed at program start, and macOS can reject the call.
     if sys.platform == "linux" and soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_STACK, (wanted, hard))
         soft = _announce_stack() or soft
@@ -58,12 +58,12 @@ def allow_deep_statements() -> int:
 
 
 def _announce_stack() -> int:
-    """Tell the interpreter the present bounds of this thread's stack, which it measures only at its start.
+    """Update the interpreter's record of this thread's stack bounds, which it measures only at startup.
 
-    Returns the size; 0 if the earlier bounds stay.
+    Returns the stack size, or 0 if the bounds were not updated.
     """
     libc, python = ctypes.CDLL(None), ctypes.PyDLL(None)
-    attributes = (ctypes.c_size_t * 32)()  # more than any pthread_attr_t
+    attributes = (ctypes.c_size_t * 32)()  # larger than any pthread_attr_t
     if libc.pthread_getattr_np(ctypes.c_ulong(threading.get_ident()), attributes):
         return 0
     lowest, size = ctypes.c_void_p(), ctypes.c_size_t()

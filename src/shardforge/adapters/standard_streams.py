@@ -1,6 +1,6 @@
-"""A server's standard output and error, queued, so that nothing in the process waits for their reader.
+"""Queues a server's standard output and error, so that a slow reader cannot block the process.
 
-This covers what bypasses the logs too: warnings, the event loop's own reports, and the traceback of a crash.
+This also covers output that bypasses the logs: warnings, the event loop's own reports, and crash tracebacks.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class QueuedStream(io.TextIOBase):
         self._stream = stream
 
     def write(self, text: str) -> int:
-        """Queue a text."""
+        """Queue text for writing."""
         self.writer.put(str.encode(text, self.encoding, self.errors))  # click expects a TypeError for bytes
         return len(text)
 
     def writable(self) -> bool:
-        """Always."""
+        """Return True."""
         return True
 
     def fileno(self) -> int:
@@ -41,7 +41,10 @@ class QueuedStream(io.TextIOBase):
 
 @contextmanager
 def queued_standard_streams() -> Iterator[None]:
-    """Replace both streams, and drain them at the end. They stay replaced: a last message must not block the exit."""
+    """Replace both streams, and drain them on exit.
+
+    They stay replaced, so that a late message cannot block the exit.
+    """
     sys.stdout, sys.stderr = QueuedStream("stdout", sys.stdout), QueuedStream("stderr", sys.stderr)
     try:
         yield

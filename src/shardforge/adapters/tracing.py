@@ -1,4 +1,4 @@
-"""OpenTelemetry spans of statements, to an OTLP endpoint or to system.log.
+"""Exports OpenTelemetry spans for statements to an OTLP endpoint or to system.log.
 
 Source: OpenTelemetry's OTLP exporter specification (endpoints), and its semantic conventions for database clients.
 """
@@ -34,7 +34,7 @@ _TRACES_PATH = "/v1/traces"
 
 
 class _LogExporter(SpanExporter):
-    """Spans as lines of system.log."""
+    """Writes spans to system.log."""
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
         for span in spans:
@@ -43,17 +43,17 @@ class _LogExporter(SpanExporter):
 
 
 def traces_url(endpoint: str) -> str:
-    """Where spans go: an address with a path is taken as it is, any other is a collector's."""
+    """Return the URL for spans. An endpoint with a path is used as is, and any other gets the standard traces path."""
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     return url if urlsplit(url).path.strip("/") else url.rstrip("/") + _TRACES_PATH
 
 
 def _exporter(endpoint: str) -> SpanExporter | None:
-    """To `endpoint`, or where the environment says as OpenTelemetry has it; None: nowhere."""
+    """Return an exporter for `endpoint` or for OpenTelemetry's environment variables, or None if neither is set."""
     if not endpoint and not any(os.environ.get(name) for name in _VARIABLES):
         return None
     session = requests.Session()
-    session.trust_env = False  # else http_proxy would get the spans, and the collector's credentials
+    session.trust_env = False  # otherwise http_proxy would receive the spans and the collector's credentials
     return OTLPSpanExporter(endpoint=traces_url(endpoint) if endpoint else None, session=session)
 
 
@@ -65,9 +65,9 @@ def _context(parent: Parent | None) -> Context:
 
 
 def start_tracing(node_name: str, endpoint: str) -> tuple[Callable[[Span], None], Callable[[], None]]:
-    """A function that records a finished statement as a span, and one that flushes and stops."""
+    """Return two functions: one records a finished statement as a span, and the other flushes and shuts down."""
     provider = TracerProvider(
-        ALWAYS_ON,  # the SDK's samplers come too late: a span that they drop has cost as much as a read by key
+        ALWAYS_ON,  # the SDK samples too late: even a dropped span costs as much as a point read
         Resource.create({"service.name": "shardforge", "service.instance.id": node_name}),
     )
     exporter = _exporter(endpoint)

@@ -1,4 +1,4 @@
-"""Replication connections to the sources of subscriptions, by libpq: it knows connection strings, TLS and SCRAM."""
+"""Opens replication connections to publishers through libpq, which handles connection strings, TLS and SCRAM."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 
 BATCH_BYTES: Final = 256 << 10
 BATCH_MESSAGES: Final = 2000
-"""`receive` takes about so much at a time: a millisecond or two."""
+"""The approximate size of one batch from `receive`, which takes a millisecond or two."""
 _SECRETS: Final = ("password", "sslpassword", "scram_client_key", "scram_server_key", "oauth_client_secret")
 _DEFAULTS: Final = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10"}
 
 
 async def _parameters(connection: str) -> dict[str, str]:
-    # A node without subscriptions does not load it, and to load it takes too long for the event loop.
+    # psycopg is imported lazily, because only subscriptions need it. The import is too slow to run on the event loop.
     await asyncio.get_running_loop().run_in_executor(None, import_module, "psycopg")
     import psycopg.conninfo
 
     try:
         return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(connection).items()}
     except psycopg.Error:
-        raise QueryError("invalid connection string syntax", "42601") from None  # libpq's words may quote a password
+        raise QueryError("invalid connection string syntax", "42601") from None  # libpq's message can quote a password
 
 
 class LibpqUpstreams:
@@ -57,13 +57,13 @@ class LibpqUpstreams:
             raise NetworkError(f"could not connect to the publisher: {error.message}", "08006") from None
         chosen |= files.parameters | {"replication": "database", "client_encoding": "UTF8"}
         whole = psycopg.conninfo.make_conninfo("", **chosen)
-        # psycopg's timeouts need a task, which a statement is not.
+        # psycopg's timeouts require a task, and a statement does not run in one.
         opening = asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True))  # noqa: TID251
         opening.add_done_callback(lambda _: files.close())
         try:
             return LibpqUpstream(await opening)
         except asyncio.CancelledError:
-            opening.add_done_callback(_close_unwanted)  # it may have succeeded just before
+            opening.add_done_callback(_close_unwanted)  # the connection may have just succeeded
             raise
         except psycopg.Error as error:
             reason = files.with_original_paths(_line(error))
@@ -80,19 +80,19 @@ def _line(error: object) -> str:
 
 
 class LibpqUpstream:
-    """A replication connection through libpq, which the event loop drives. All its errors are NetworkErrors."""
+    """A libpq replication connection, driven by the event loop. All errors are raised as NetworkError."""
 
     def __init__(self, connection: AsyncConnection[object]) -> None:
         import psycopg
 
-        self._connection = connection  # it would close its socket when it is freed
+        self._connection = connection  # keep a reference, because freeing it closes the socket
         self._libpq = connection.pgconn
         self.version = self._libpq.server_version
         self._statuses, self._fields, self._error = psycopg.pq.ExecStatus, psycopg.pq.DiagnosticField, psycopg.Error
         self._streams = self._ended = False
 
     async def rows(self, command: str) -> list[list[str | None]]:
-        """Run a simple query, and return its rows as texts. After COPY or START_REPLICATION, `receive` goes on."""
+        """Run a simple query and return its rows as text. After COPY or START_REPLICATION, continue with `receive`."""
         try:
             self._libpq.send_query(command.encode())
             while self._libpq.flush():
@@ -129,9 +129,12 @@ class LibpqUpstream:
         return NetworkError(f"the connection to the publisher was lost: {_line(error)}", "08006")
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """Return the next messages of a copy or a stream: an empty list after `seconds`, and None at its end."""
+        """Return the next messages of a COPY or stream.
+
+        Returns [] after a timeout of `seconds`, and None at the end.
+        """
         try:
-            await unpatched.sleep(0)  # a source that is never idle must not keep the event loop
+            await unpatched.sleep(0)  # a source that is never idle must not starve the event loop
             while (found := self._here()) == []:
                 self._libpq.consume_input()
                 if (found := self._here()) != [] or not seconds or not await self._ready(seconds):
@@ -144,7 +147,7 @@ class LibpqUpstream:
         return found
 
     def _here(self) -> list[bytes] | None:
-        """The messages that libpq has read; None at the end."""
+        """Return the messages that libpq has buffered, or None at the end."""
         take, size = self._libpq.get_copy_data, 0
         found: list[bytes] = []
         while not self._ended and size < BATCH_BYTES and len(found) < BATCH_MESSAGES:
@@ -157,13 +160,16 @@ class LibpqUpstream:
         return found or (None if self._ended else [])
 
     def send(self, message: bytes) -> None:
-        """Send a message in a stream. It is dropped outside a stream, and when the connection is broken."""
+        """Send a message on the replication stream.
+
+        It is dropped if no stream is active or the connection is broken.
+        """
         try:
             if self._streams:
                 self._libpq.put_copy_data(message)
                 self._libpq.flush()
         except self._error:
-            self._streams = False  # `receive` tells of it
+            self._streams = False  # `receive` reports the error
 
     async def _ready(self, seconds: float | None, *, writing: bool = False) -> bool:
         loop, socket, ready = asyncio.get_running_loop(), self._libpq.socket, Signal()
@@ -174,7 +180,7 @@ class LibpqUpstream:
             (loop.remove_writer if writing else loop.remove_reader)(socket)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._streams = False
         self._libpq.finish()
 

@@ -63,7 +63,7 @@ def test_long_turns_are_logged_and_counted_by_their_causes(fresh: ServerProcess)
 
     with fresh.connect() as session:
         session.execute("SELECT 'secret' AS works")
-        until(lambda: is_logged("it ran a statement (process") and is_logged("'SELECT ? AS works') in "))
+        until(lambda: is_logged("it was running a statement (process") and is_logged("'SELECT ? AS works') in "))
         assert is_logged("work (test_long_turns.py:")
         session.execute("SELECT 1 AS collects")
         until(lambda: is_logged("garbage collection took"))
@@ -75,5 +75,5 @@ def test_long_turns_are_logged_and_counted_by_their_causes(fresh: ServerProcess)
     fresh.send(signal.SIGSTOP)
     time.sleep(2 * LONG_SECONDS)  # the length of the pause is what the node is to notice
     fresh.send(signal.SIGCONT)
-    until(lambda: metric('long_turns_total{cause="not_running"}') > before and is_logged("the process did not run"))
+    until(lambda: metric('long_turns_total{cause="not_running"}') > before and is_logged("the process was not running"))
     assert not is_logged("secret")

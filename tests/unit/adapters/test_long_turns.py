@@ -41,7 +41,7 @@ def test_a_flood_of_turns_gets_few_lines_which_leave_none_out():
     written += filter(None, [lines.take(1100 + LINE_SECONDS)])
     assert len(written) == LINES_AT_ONCE + 100 // LINE_SECONDS
     assert sum(int(line.split()[-3]) if "longest of" in line else 1 for line in written) == 100
-    assert sum("held for 9000 ms" in line for line in written) == 1
+    assert sum("blocked for 9000 ms" in line for line in written) == 1
     assert not lines.take(5000.0)
 
 
@@ -81,18 +81,18 @@ async def test_each_long_turn_names_what_has_held_the_loop(watched: Watched):
     with watch:
         await asyncio.create_task(plan_moves(), name="controller")
         line = await watched.lines.get()
-        assert "held for 500 ms, 500 on a processor: it ran a task (controller: " in line
+        assert "blocked for 500 ms, 500 on a processor: it was running a task (controller: " in line
         assert "plan_moves) in Watched.hold_the_loop (test_long_turns.py:" in line
 
         asyncio.get_running_loop().call_soon(watched.hold_the_loop, watch, 0.5, 0.5)
-        assert "it ran a callback in Watched.hold_the_loop" in await watched.lines.get()
+        assert "it was running a callback in Watched.hold_the_loop" in await watched.lines.get()
 
         statement = "process 7: 'SELECT f(?)'"
         watched.hold_the_loop(watch, 0.5, 0.5)
-        assert "it ran a statement (process 7: 'SELECT f(?)')" in await watched.lines.get()
+        assert "it was running a statement (process 7: 'SELECT f(?)')" in await watched.lines.get()
 
         watched.hold_the_loop(watch, 2.0, 0.0)
-        assert "did not run, or waited in a call; it was amid a statement (process 7" in await watched.lines.get()
+        assert "was not running, or was in a blocking call, during a statement (process 7" in await watched.lines.get()
 
         watched.times.total += 0.75
         watched.hold_the_loop(watch, 1.0, 1.0)
