@@ -108,10 +108,10 @@ class RaftLog:
             return []
         offset = self._offset
         if low >= offset:
-            return _limit(self._entries[low - offset : high - offset], bytes_max)
+            return limit_size(self._entries[low - offset : high - offset], bytes_max)
         entries = self._storage.entries(low, min(high, offset), bytes_max)
         if high > offset and len(entries) == offset - low:
-            entries = _limit([*entries, *self._entries[: high - offset]], bytes_max)
+            entries = limit_size([*entries, *self._entries[: high - offset]], bytes_max)
         return entries
 
     def entries_from(self, index: int, bytes_max: int) -> list[Entry]:
@@ -284,7 +284,8 @@ class RaftLog:
         self._applying_paused = self._applying_bytes >= self._applying_bytes_max
 
 
-def _limit(entries: list[Entry], bytes_max: int) -> list[Entry]:
+def limit_size(entries: list[Entry], bytes_max: int) -> list[Entry]:
+    """The longest prefix whose data fits in `bytes_max`. The first entry is included even if it does not fit."""
     if len(entries) <= 1:
         return entries
     size = 0

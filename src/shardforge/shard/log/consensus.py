@@ -17,6 +17,7 @@ import msgspec
 
 from shardforge.ids import NodeId
 from shardforge.raft.config import Config
+from shardforge.raft.log import limit_size
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
 from shardforge.raft.rawnode import RawNode
 from shardforge.raft.surroundings import COUNTED_US_MAX, FIRST_PROMISE_US, LONGER_US_MAX, Surroundings
@@ -206,7 +207,7 @@ class LogReader:
         """Return the entries with low <= index < high, limited to `bytes_max` of data but at least one."""
         recent = self._recent
         if all(index in recent for index in range(low, high)):
-            return _within([recent[index] for index in range(low, high)], bytes_max)
+            return limit_size([recent[index] for index in range(low, high)], bytes_max)
         try:
             found = self._log.read(low, high, bytes_max=bytes_max)
         except DamageError:
@@ -221,15 +222,6 @@ class LogReader:
         state = self._state
         pinned = self._pin()
         return None if pinned is None else Snapshot(state.index, state.term, self.members, pinned)
-
-
-def _within(entries: list[Entry], bytes_max: int) -> list[Entry]:
-    size = 0
-    for count, entry in enumerate(entries):
-        size += len(entry.data)
-        if count and size > bytes_max:
-            return entries[:count]
-    return entries
 
 
 def make_node(

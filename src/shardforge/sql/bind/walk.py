@@ -230,6 +230,17 @@ def conjuncts(condition: Expression | None) -> list[Expression]:
     return [condition]
 
 
+def partition(
+    conditions: list[Expression], test: Callable[[Expression], bool]
+) -> tuple[list[Expression], list[Expression]]:
+    """Split conditions into those that pass `test` and those that do not, preserving their order."""
+    passed: list[Expression] = []
+    failed: list[Expression] = []
+    for condition in conditions:
+        (passed if test(condition) else failed).append(condition)
+    return passed, failed
+
+
 def conjunction(parts: list[Expression]) -> Expression | None:
     """The AND of `parts`, or None if the list is empty."""
     if not parts:

@@ -9,12 +9,13 @@ from shardforge.errors import unsupported
 from shardforge.sql.catalog.descriptors import CTID_COLUMN, CTID_COLUMNS, DATED_CTID_COLUMN, Table
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
-from shardforge.sql.execute.dml.rowwriter import ctid_function, picker, stored_positions
+from shardforge.sql.execute.dml.rowwriter import ctid_function, stored_positions
 from shardforge.sql.execute.rows import VERSION_COLUMNS, XMIN
 from shardforge.sql.plan.stored_rows import STORED_ROW, covers
 from shardforge.sql.plan.table_forms import codec_of
 from shardforge.storage.rows.fields import KEY, ROW, FieldReader
 from shardforge.storage.rows.packing import Trimmer
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.telemetry.counters import COMPILED
 
 ROW_KEY: Final = 0

@@ -111,10 +111,7 @@ class _Lifting:
 
     def _parted(self, condition: Expression | None) -> tuple[list[Expression], list[Expression]] | None:
         """Split a condition into local and lifted conjuncts. Returns None if a correlated one cannot be lifted."""
-        own: list[Expression] = []
-        lifted: list[Expression] = []
-        for part in walk.conjuncts(condition):
-            (lifted if self._is_correlated(part) else own).append(part)
+        lifted, own = walk.partition(walk.conjuncts(condition), self._is_correlated)
         return None if any(walk.is_volatile(part) or walk.has(part, LazyColumn) for part in lifted) else (own, lifted)
 
     def _filtered(self, below: Lifted, condition: Expression) -> Lifted | None:

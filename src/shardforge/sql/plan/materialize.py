@@ -9,7 +9,7 @@ from dataclasses import fields, replace
 from typing import Any
 
 from shardforge.sql.bind import walk
-from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.logical import is_repeatable
 from shardforge.sql.plan.nodes import Node
@@ -49,10 +49,7 @@ def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
     """If only a scan's filter is correlated, materialize the scan and apply the correlated conditions above it."""
     if walk.references(scan.access) & outer:
         return scan
-    own: list[Expression] = []
-    dependent: list[Expression] = []
-    for condition in walk.conjuncts(scan.condition):
-        (dependent if walk.references(condition) & outer else own).append(condition)
+    dependent, own = walk.partition(walk.conjuncts(scan.condition), lambda part: bool(walk.references(part) & outer))
     alone = replace(scan, condition=walk.conjunction(own), cleared=())
     correlated = walk.conjunction(dependent)
     assert correlated is not None, "a scan that depends on the outer row has such a condition"

@@ -379,15 +379,17 @@ def array_sort_key(element: Callable[[Any], Any] | None) -> Callable[[Array], An
     return key
 
 
+def elementwise(apply: Callable[[Any], Any]) -> Callable[[Array], Array]:
+    """Return a function that maps the non-NULL elements of an array through `apply` and preserves its shape."""
+    return lambda array: Array(
+        (None if element is None else apply(element) for element in each(array.elements)), array.dims, array.lower
+    )
+
+
 def _coercion(element: Codec) -> Callable[[int, bool], Coercion]:
     def make(typmod: int, explicit: bool) -> Coercion:
         assert element.coercion is not None, "array_codec offers coercion only then"
-        apply = element.coercion(typmod, explicit)
-        return lambda value: Array(
-            (None if item is None else apply(item) for item in each(value.elements)),
-            value.dims,
-            value.lower,
-        )
+        return elementwise(element.coercion(typmod, explicit))
 
     return make
 

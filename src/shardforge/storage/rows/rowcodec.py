@@ -38,7 +38,7 @@ LAYOUTS_MAX: Final = 1 << 16
 _LAYOUT: Final = struct.Struct("<H")
 
 
-def _picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
+def picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
     """Return a function that maps a sequence to the tuple of its items at `positions`."""
     if not positions:
         return lambda _: ()
@@ -262,7 +262,7 @@ class _RowDecoder:
         self._extras = [constant for pick, constant in zip(picks, constants, strict=True) if pick is None]
         self._fixed_only = not (conversions or variables or self._extras)
         extra_slots = iter(range(size, size + len(self._extras)))
-        self._ordered = _picker([next(extra_slots) if pick is None else slots[pick] for pick in picks])
+        self._ordered = picker([next(extra_slots) if pick is None else slots[pick] for pick in picks])
         self._variable_positions = [position for position in slots if position in layout.variable]
         self._fixed_slots = [(position, slot) for position, slot in slots.items() if position in layout.fixed]
 

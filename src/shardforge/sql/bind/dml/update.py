@@ -16,7 +16,7 @@ from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, sh
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
-from shardforge.sql.bind.query.from_clause import bind_item, check_names, cross, key_of, open_view
+from shardforge.sql.bind.query.from_clause import bind_from, key_of, open_view
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, TableItem
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, names_columns, new_rows, visible_rows
@@ -62,18 +62,10 @@ def open_rows(
 
 def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
     """The target cross-joined with the FROM or USING list; the namespace holds both."""
-    whole: RangeItem = target.item
     target.lateral_only = True
     target.lateral_ok = False
-    for node in items:
-        item, visible = bind_item(scope, node)
-        check_names(scope, scope.namespace, visible)
-        for entry in visible:
-            entry.lateral_only, entry.lateral_ok = True, True
-        scope.namespace += visible
-        whole = cross(whole, item)
-    for entry in scope.namespace:
-        entry.lateral_only = False
+    whole = bind_from(scope, items, target.item)
+    assert whole is not None, "it includes the target"
     target.lateral_ok = True
     return whole
 

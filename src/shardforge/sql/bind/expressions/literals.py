@@ -58,8 +58,6 @@ def _number(scope: Scope, text: str) -> Const:
         value = int(text)
         if -(2**31) <= value < 2**31:
             return Const(value, oids.INT4)
-        if value == -(1 << 31):
-            return Const(value, oids.INT4)  # the scanner saw 2147483648 before the sign
         if -_INT8_MAX - 1 <= value <= _INT8_MAX:
             return Const(value, oids.INT8)
     return Const(input_function(oids.NUMERIC, scope.shared.env.settings)(text), oids.NUMERIC)

@@ -66,9 +66,12 @@ _JOINS = {
 }
 
 
-def bind_from(scope: Scope, items: list[Node]) -> RangeItem | None:
-    """Bind a FROM list as one item, the cross join of its members, and fill the scope's namespace."""
-    whole: RangeItem | None = None
+def bind_from(scope: Scope, items: list[Node], first: RangeItem | None = None) -> RangeItem | None:
+    """Bind a FROM list as one item, the cross join of its members, and fill the scope's namespace.
+
+    `first` is an item that is already bound and precedes the list, such as the target of an UPDATE.
+    """
+    whole = first
     for node in items:
         item, visible = bind_item(scope, node)
         check_names(scope, scope.namespace, visible)

@@ -231,9 +231,7 @@ class Regrouping:
     def relation(self, below: Relation) -> Aggregate:
         """The Aggregate node; call it when all expressions have been rewritten."""
         scope = self.scope
-        grouping = []
-        for column, args in scope.grouping.items():
-            grouping.append((column, tuple(self._offset(arg) for arg in args)))
+        grouping = [(column, tuple(self._offset(arg) for arg in args)) for column, args in scope.grouping.items()]
         if any(has_set(key) for _, key in self.keys):
             below = self._expand_keys(below)
         return Aggregate(

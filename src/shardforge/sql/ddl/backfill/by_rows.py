@@ -38,10 +38,11 @@ from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.execute.constraints.details import Viewer, about_key, current_viewer
 from shardforge.sql.execute.constraints.key_types import KeyTypes
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.stored.expressions import columns_read
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.coordinator import Transaction
 
 Row = tuple[Any, ...]

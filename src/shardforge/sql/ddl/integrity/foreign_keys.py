@@ -17,9 +17,10 @@ from shardforge.sql.ddl.integrity.findings import Finding, Subject
 from shardforge.sql.ddl.integrity.sorting import Batches, Item, Sorter, items_of, unsharded
 from shardforge.sql.execute.constraints.key_types import KeyTypes
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
-from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.plan.table_changes import Referenced
+from shardforge.storage.rows.rowcodec import picker
 
 type Pick = Callable[[Row], Sequence[Any]]
 

@@ -21,10 +21,11 @@ from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import ExecContext, Row, Run, portions
-from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.host import HasCatalog
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Referenced, TableChange
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 from shardforge.txn.statement_locks import REFERENCED_ENTRY, REFERENCED_MAX, REFERENCED_ROW, is_kept

@@ -30,12 +30,13 @@ from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import NO_LIMIT, Run, portions
 from shardforge.sql.execute.dml.modifiers import Deleter, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, target_of
-from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
+from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.dml.triggers import DELETE, UPDATE
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_changes import Referencing, TableChange
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 SCANS_MAX: Final = 32

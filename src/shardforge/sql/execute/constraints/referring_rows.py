@@ -19,10 +19,11 @@ from shardforge.sql.catalog.descriptors import ForeignKey, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
-from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types.collation.values import keys_in
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.remote_filter import filter_of_owner
 

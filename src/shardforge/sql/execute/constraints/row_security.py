@@ -12,10 +12,10 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import GivenRows, Operator, spooled
 from shardforge.sql.execute.rows import row_function
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler

@@ -17,7 +17,6 @@ from shardforge.sql.execute.dml.insert_locks import Foresight, InsertLocks
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import PartitionedTarget, tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -30,6 +29,7 @@ from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.statement_locks import keep_referenced
 
 if TYPE_CHECKING:

@@ -22,7 +22,6 @@ from shardforge.sql.execute.dml.delete_locks import DeleteLocks
 from shardforge.sql.execute.dml.key_locks import note_first_locks
 from shardforge.sql.execute.dml.modifiers import check_untouched
 from shardforge.sql.execute.dml.returning import Returning
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
@@ -31,6 +30,7 @@ from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 from shardforge.txn.many_rows import locked_values
 

@@ -31,13 +31,13 @@ from shardforge.sql.execute.constraints.basic import PartitionRules
 from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.key_locks import lock_for_removal
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.host import PlannedPartition
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan.table_changes import TableChange
+from shardforge.storage.rows.rowcodec import picker
 
 
 def target_of(change: TableChange) -> Target:

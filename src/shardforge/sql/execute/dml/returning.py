@@ -12,12 +12,12 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.dml.partitions import PartitionedTarget
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.operators.basic import GivenRows, Operator, spooled
 from shardforge.sql.execute.rows import may_wait, project_function, row_function
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler

@@ -10,7 +10,6 @@ Invariant: a row's `entries` are the same whenever they are computed, so an entr
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
@@ -28,7 +27,7 @@ from shardforge.sql.plan.table_forms import codec_of, space_of
 from shardforge.sql.stored.staleness import as_recorded
 from shardforge.sql.types.collation.values import keys_in
 from shardforge.sql.types.tid import DatedTid, Tid, tid_of
-from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storage.rows.rowcodec import RowCodec, picker
 
 _PLAIN: Final = frozenset({str, int, bytes})
 """The Python types whose equal values are indistinguishable."""
@@ -74,16 +73,6 @@ def row_codec(table: Table) -> RowCodec:
 def stored_positions(table: Table) -> dict[int, int]:
     """Map each attnum to its offset in a stored row."""
     return {attnum: offset for offset, (attnum, _) in enumerate(table.layouts[-1])}
-
-
-def picker(offsets: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
-    """Return a function that extracts the values at `offsets` from a row."""
-    if not offsets:
-        return lambda row: ()
-    if len(offsets) == 1:
-        only = offsets[0]
-        return lambda row: (row[only],)
-    return itemgetter(*offsets)
 
 
 def ctid_function(table: Table) -> Callable[[bytes, bytes, int | None], Tid]:

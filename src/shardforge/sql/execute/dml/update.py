@@ -17,7 +17,6 @@ from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.row_by_row import RowByRow, change_row_by_row
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
@@ -36,6 +35,7 @@ from shardforge.sql.execute.fastpath.shortcuts import (
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.coordinator import LockStrength
 
 if TYPE_CHECKING:

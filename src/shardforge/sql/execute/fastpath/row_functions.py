@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.walk import references
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import layout_of
 from shardforge.sql.execute.generated.expressions import ExpressionWriter
 from shardforge.sql.execute.generated.source import Generated, Source
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.plan import nodes
+from shardforge.storage.rows.rowcodec import picker
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Target

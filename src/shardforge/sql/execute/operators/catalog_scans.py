@@ -14,7 +14,6 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.relations import VirtualContext, Wanted
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator
 from shardforge.sql.execute.row_reader import TABLE_OID
@@ -33,6 +32,7 @@ from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
+from shardforge.storage.rows.rowcodec import picker
 
 _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
 """psql's pattern for a name without wildcards."""

@@ -18,13 +18,13 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
-from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.types.collation.values import Order
+from shardforge.storage.rows.rowcodec import picker
 
 _CHANGES: Final = "changes in WITH"
 """The `Run.memo` key for the names of data-modifying CTEs, and for the CTEs kept open until the statement ends."""

@@ -12,6 +12,7 @@ import ctypes
 import math
 import operator
 from collections.abc import Callable
+from decimal import Decimal
 from functools import cache
 
 from shardforge.errors import QueryError
@@ -155,12 +156,17 @@ def dexp(value: float) -> float:
     return result
 
 
+def check_logarithm_argument(value: float | Decimal) -> None:
+    """Raise 2201E if `value` is zero or negative."""
+    if value == 0:
+        raise QueryError("cannot take logarithm of zero", "2201E")
+    if value < 0:
+        raise QueryError("cannot take logarithm of a negative number", "2201E")
+
+
 def _logarithm(function: Callable[[float], float]) -> Callable[[float], float]:
     def compute(value: float) -> float:
-        if value == 0:
-            raise QueryError("cannot take logarithm of zero", "2201E")
-        if value < 0:
-            raise QueryError("cannot take logarithm of a negative number", "2201E")
+        check_logarithm_argument(value)
         return function(value)
 
     return compute
@@ -304,21 +310,17 @@ def _folded(value: float) -> tuple[float, int, int]:
 
 
 @implements("dsind")
+@_on_finite
 def dsind(value: float) -> float:
     """Sine of degrees."""
-    value = _on_finite(float)(value)
-    if math.isnan(value):
-        return value
     angle, sine, _ = _folded(value)
     return sine * _sind_first_quadrant(angle)
 
 
 @implements("dcosd")
+@_on_finite
 def dcosd(value: float) -> float:
     """Cosine of degrees."""
-    value = _on_finite(float)(value)
-    if math.isnan(value):
-        return value
     angle, _, cosine = _folded(value)
     return cosine * _cosd_first_quadrant(angle)
 
@@ -330,22 +332,18 @@ def _ratio(numerator: float, denominator: float) -> float:
 
 
 @implements("dtand")
+@_on_finite
 def dtand(value: float) -> float:
     """Tangent of degrees; a zero is never negative."""
-    value = _on_finite(float)(value)
-    if math.isnan(value):
-        return value
     angle, sine, cosine = _folded(value)
     result = sine * cosine * (_ratio(_sind_first_quadrant(angle), _cosd_first_quadrant(angle)) / _TAN_45)
     return result or 0.0
 
 
 @implements("dcotd")
+@_on_finite
 def dcotd(value: float) -> float:
     """Cotangent of degrees; a zero is never negative."""
-    value = _on_finite(float)(value)
-    if math.isnan(value):
-        return value
     angle, sine, cosine = _folded(value)
     result = sine * cosine * (_ratio(_cosd_first_quadrant(angle), _sind_first_quadrant(angle)) / _COT_45)
     return result or 0.0

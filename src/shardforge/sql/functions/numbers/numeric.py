@@ -95,7 +95,7 @@ def divide_to_scale(a: Decimal, b: Decimal, scale: int) -> Decimal:
     return result if result.adjusted() < 100_000 else checked(result)
 
 
-def _divide_special(a: Decimal, b: Decimal) -> Decimal | None:
+def _divide_special(a: Decimal, b: Decimal) -> Decimal:
     """The quotient when an operand is NaN or infinite, or the divisor zero."""
     if a.is_nan() or b.is_nan():
         return NAN
@@ -107,18 +107,14 @@ def _divide_special(a: Decimal, b: Decimal) -> Decimal | None:
         return a if b > 0 else a.copy_negate()
     if b.is_infinite():
         return ZERO
-    if not b:
-        raise division_by_zero()
-    return None
+    raise division_by_zero()
 
 
 @implements("numeric_div")
 def numeric_div(a: Decimal, b: Decimal) -> Decimal:
     """Divide."""
     if not b or not (a.is_finite() and b.is_finite()):
-        special = _divide_special(a, b)
-        assert special is not None
-        return special
+        return _divide_special(a, b)
     return divide_to_scale(a, b, select_div_scale(a, b))
 
 
@@ -126,9 +122,7 @@ def numeric_div(a: Decimal, b: Decimal) -> Decimal:
 def numeric_div_trunc(a: Decimal, b: Decimal) -> Decimal:
     """The integer quotient, toward zero."""
     if not b or not (a.is_finite() and b.is_finite()):
-        special = _divide_special(a, b)
-        assert special is not None
-        return special
+        return _divide_special(a, b)
     return checked(divided(a, b)[0])
 
 

@@ -12,6 +12,7 @@ from decimal import Context, Decimal
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.numbers import numeric_steps as steps
+from shardforge.sql.functions.numbers.float_math import check_logarithm_argument
 from shardforge.sql.functions.numbers.integers import division_by_zero
 from shardforge.sql.functions.numbers.numeric import (
     DISPLAY_SCALE_MAX,
@@ -68,13 +69,6 @@ def _first_digit_weight(x: Decimal) -> int:
     return x.adjusted()
 
 
-def _logarithm_argument(value: Decimal) -> None:
-    if value == 0:
-        raise QueryError("cannot take logarithm of zero", "2201E")
-    if value < 0:
-        raise QueryError("cannot take logarithm of a negative number", "2201E")
-
-
 @implements("numeric_sqrt")
 def numeric_sqrt(value: Decimal) -> Decimal:
     """Square root."""
@@ -123,7 +117,7 @@ def numeric_ln(value: Decimal) -> Decimal:
     """Natural logarithm."""
     if value.is_nan():
         return value
-    _logarithm_argument(value)
+    check_logarithm_argument(value)
     if value.is_infinite():
         return value
     scale = _scale(SIGNIFICANT_DIGITS_MIN - ln_weight(value), value)
@@ -135,8 +129,8 @@ def numeric_log(base: Decimal, value: Decimal) -> Decimal:
     """Logarithm to a base."""
     if base.is_nan() or value.is_nan():
         return NAN
-    _logarithm_argument(base)
-    _logarithm_argument(value)
+    check_logarithm_argument(base)
+    check_logarithm_argument(value)
     if base.is_infinite():
         return NAN if value.is_infinite() else ZERO
     if value.is_infinite():

@@ -72,7 +72,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             return with_conditions(push_below(relation, down, push), [part for part in conditions if part not in down])
         case tree.Project(input=tree.Window() as window, outputs=outputs) if conditions and summary(outputs) & CHANGES:
             values = dict(outputs)
-            early, late = _parted(conditions, lambda part: _spares_rows(substitute(part, values), window))
+            early, late = walk.partition(conditions, lambda part: _spares_rows(substitute(part, values), window))
             down, up = _through(early, values, set(values))
             return with_conditions(replace(relation, input=push(window, down)), up + late)
         case tree.Project(input=inner, outputs=outputs) | tree.ProjectSet(input=inner, outputs=outputs):
@@ -81,7 +81,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
         case tree.Join():
             return _join(push, relation, conditions)
         case Apply(input=inner, column=column):
-            down, up = _parted(
+            down, up = walk.partition(
                 conditions, lambda part: column not in walk.references(part) and not acts_on(part, inner)
             )
             return with_conditions(_apply(push, replace(relation, input=push(inner, down))), up)
@@ -92,7 +92,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
         case tree.Window(input=inner) | tree.Distinct(input=inner, on=(_, *_)):
             by = _partition_keys(relation) if isinstance(relation, tree.Window) else relation.on
             own = set(columns_of(relation)) if conditions else set()
-            down, up = _parted(conditions, lambda part: _is_about_keys(part, by, own))
+            down, up = walk.partition(conditions, lambda part: _is_about_keys(part, by, own))
             return with_conditions(replace(relation, input=push(inner, down)), up)
         case Parameter(input=inner):
             return _apply(push, replace(relation, input=push(inner, conditions)))
@@ -166,15 +166,7 @@ def _apply(push: Push, apply: Apply | Parameter) -> Relation:
 
 
 def _split(conditions: Conditions, goes_down: Callable[[set[ColumnId]], bool]) -> tuple[Conditions, Conditions]:
-    return _parted(conditions, lambda condition: goes_down(walk.references(condition)))
-
-
-def _parted(conditions: Conditions, goes_down: Callable[[Expression], bool]) -> tuple[Conditions, Conditions]:
-    down: Conditions = []
-    up: Conditions = []
-    for condition in conditions:
-        (down if goes_down(condition) else up).append(condition)
-    return down, up
+    return walk.partition(conditions, lambda condition: goes_down(walk.references(condition)))
 
 
 def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Conditions:
@@ -255,10 +247,9 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
     own = _parts(join.condition)
     if kind in ("inner", "cross"):
         # Row-independent conditions stay above, so that they are evaluated once, before either side is read.
-        fixed: Conditions = []
-        varying: Conditions = []
-        for part in own + conditions:
-            (varying if walk.references(part) or walk.is_volatile(part) else fixed).append(part)
+        varying, fixed = walk.partition(
+            own + conditions, lambda part: bool(walk.references(part)) or walk.is_volatile(part)
+        )
         return with_conditions(_inner(push, join, varying, left_columns, right_columns), fixed)
     to_left, staying = _split(conditions, lambda used: not used & right_columns and bool(used))
     if kind == "full":
@@ -272,7 +263,9 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
             to_right, at_join = [], own
         if kind == "semi" and any(walk.references(part) & right_columns for part in at_join) and not volatile:
             # Push down the comparisons on only the left row, so that the semi join may start with its right side.
-            alone, at_join = _parted(at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c))
+            alone, at_join = walk.partition(
+                at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c)
+            )
             to_left += alone
         to_left += _not_padded(join.left, at_join) if kind == "semi" else ()
         to_right += _not_padded(join.right, at_join)

@@ -178,10 +178,7 @@ class _Extraction:
 
     def _join(self, join: tree.Join) -> Relation:
         left, right = self.relation(join.left), self.relation(join.right)
-        plain: list[Expression] = []
-        nested: list[Expression] = []
-        for part in walk.conjuncts(join.condition):
-            (nested if walk.has(part, tree.Subquery) else plain).append(part)
+        nested, plain = walk.partition(walk.conjuncts(join.condition), lambda part: walk.has(part, tree.Subquery))
         if not nested:
             return replace(join, left=left, right=right)
         if join.kind in ("inner", "cross"):
@@ -227,10 +224,7 @@ class _Extraction:
 
     def _filter(self, inner: Relation, conditions: list[Expression]) -> Relation:
         columns = columns_of(inner)
-        rest: list[Expression] = []
-        later: list[Expression] = []
-        for condition in conditions:
-            (later if walk.has(condition, tree.Subquery) else rest).append(condition)
+        later, rest = walk.partition(conditions, lambda part: walk.has(part, tree.Subquery))
         result: Relation = inner
         if rest:
             result = tree.Filter(result, _all(rest))

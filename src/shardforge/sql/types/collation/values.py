@@ -14,12 +14,13 @@ from typing import Any, Final
 from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower, lower_keeping_dotted_i
 from shardforge.encoding.storedtypes import DOTTED_CITEXT, element_of, is_composite
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
+from shardforge.sql.types.array import elementwise
 from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.record import field_types
 from shardforge.sql.types.registry import sort_key
-from shardforge.sql.types.values import Array, Record
+from shardforge.sql.types.values import Record
 
 type Key = Callable[[Any], Any]
 type Order = str | tuple[Order, ...]
@@ -57,7 +58,7 @@ def names_in(order: Order) -> Iterator[str]:
 def value_key(order: Order, type_oid: int) -> Key:
     """Return a function from non-NULL values to their keys."""
     if innermost(type_oid) != type_oid:
-        return _of_arrays(value_key(order, innermost(type_oid)))
+        return elementwise(value_key(order, innermost(type_oid)))
     if key_type(type_oid) == oids.RECORD:
         return _of_rows(order)
     assert isinstance(order, str), "only rows have fields"
@@ -93,12 +94,6 @@ def keys_in(orders: Sequence[Order], types: Sequence[int]) -> Callable[[Sequence
         return found
 
     return keyed
-
-
-def _of_arrays(key: Key) -> Key:
-    return lambda array: Array(
-        (None if element is None else key(element) for element in each(array.elements)), array.dims, array.lower
-    )
 
 
 def _of_rows(order: Order) -> Key:
