@@ -32,7 +32,7 @@ from shardforge.sql.copy.feed_guard import RESTART_HINT, FeedGuard, followed_tab
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.parse import Node
-from shardforge.sql.parse.options import flag
+from shardforge.sql.parse.options import constant_text, flag
 from shardforge.sql.session.results.outcome import Outcome, Row, typed_columns
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -87,17 +87,9 @@ def take_options(node: Node) -> tuple[Node, Options | None]:
 def _number(given: dict[str, Node | None], name: str) -> float | None:
     if name not in given:
         return None
-    match given[name]:
-        case {"Integer": value}:
-            return float(value.get("ival", 0))
-        case {"Float": value}:
-            text = str(value["fval"])
-        case {"String": {"sval": text}}:
-            pass
-        case _:
-            text = ""
+    arg = given[name]
     try:
-        return float(text)
+        return float("" if arg is None else constant_text(arg))
     except ValueError:
         raise QueryError(f"{name.upper()} requires a numeric value", "22023") from None
 

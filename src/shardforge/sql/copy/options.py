@@ -11,6 +11,7 @@ from dataclasses import replace
 from shardforge.errors import QueryError
 from shardforge.sql.copy.format import CopyFormat, OnError
 from shardforge.sql.parse import Node
+from shardforge.sql.parse.options import constant_text
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
@@ -102,16 +103,7 @@ def _given(node: Node) -> dict[str, Node]:
 
 def _text(given: Mapping[str, Node], name: str, default: str) -> str:
     arg = given.get(name)
-    if arg is None:
-        return default
-    kind, value = next(iter(arg.items()))
-    if kind == "Integer":
-        return str(value.get("ival", 0))
-    if kind == "Float":
-        return str(value["fval"])
-    if kind == "Boolean":
-        return "true" if value.get("boolval") else "false"
-    return str(value.get("sval", ""))
+    return default if arg is None else constant_text(arg)
 
 
 def _header(given: Mapping[str, Node], *, is_from: bool) -> str:

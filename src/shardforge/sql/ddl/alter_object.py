@@ -110,9 +110,7 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | No
     found = find(ddl, node["relation"])
     if found is None:
         text = f'relation "{shown(*range_name(ddl, node["relation"]))}" does not exist'
-        if not node.get("missing_ok"):
-            raise QueryError(text, "42P01")
-        ddl.notice(text + ", skipping")
+        ddl.skip_missing(text, "42P01", missing_ok=bool(node.get("missing_ok")))
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
         raise system_catalog(found)

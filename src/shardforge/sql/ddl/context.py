@@ -148,6 +148,18 @@ class Ddl:
         """Send a NOTICE to the client."""
         self.ctx.notice("NOTICE", sqlstate, message, detail=detail)
 
+    def skip_missing(self, message: str, sqlstate: str, *, missing_ok: bool) -> None:
+        """Report a missing object: as a notice with IF EXISTS, and otherwise by raising `sqlstate`."""
+        if not missing_ok:
+            raise QueryError(message, sqlstate)
+        self.notice(f"{message}, skipping")
+
+    def skip_existing(self, message: str, sqlstate: str, *, if_not_exists: bool) -> None:
+        """Report a duplicate object: as a notice with IF NOT EXISTS, and otherwise by raising `sqlstate`."""
+        if not if_not_exists:
+            raise QueryError(message, sqlstate)
+        self.notice(f"{message}, skipping", sqlstate)
+
     def forbid_in_block(self, statement: str) -> None:
         """Raise 25001 if the session is in a transaction block."""
         if self.ctx.in_block:

@@ -20,7 +20,7 @@ from shardforge.sql.ddl.names import checked_name, database_named
 from shardforge.sql.ddl.privileges.ownership import require_owner
 from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.session_defaults import settings_from
-from shardforge.sql.parse.options import options_by_name
+from shardforge.sql.parse.options import constant_text, options_by_name
 
 _FIXED: Final = {
     "encoding": ("utf8", "utf-8", "unicode", "default"),
@@ -32,14 +32,7 @@ _FLAGS: Final = {"true": True, "on": True, "1": True, "false": False, "off": Fal
 
 
 def _text(arg: Node | None) -> str:
-    match arg:
-        case {"String": value}:
-            return str(value.get("sval", ""))
-        case {"Boolean": value}:
-            return "true" if value.get("boolval") else "false"
-        case {"Integer": value}:
-            return str(value.get("ival", 0))
-    return "default"
+    return constant_text(arg) if arg and arg.keys() & {"String", "Boolean", "Integer"} else "default"
 
 
 def _flag(option: str, arg: Node | None) -> bool:
@@ -149,9 +142,7 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
     name = node["dbname"]
     database = ddl.catalog.database_named(name)
     if database is None:
-        if not node.get("missing_ok"):
-            raise QueryError(f'database "{name}" does not exist', "3D000")
-        ddl.notice(f'database "{name}" does not exist, skipping')
+        ddl.skip_missing(f'database "{name}" does not exist', "3D000", missing_ok=bool(node.get("missing_ok")))
         return "DROP DATABASE"
     if database.id == ddl.database_id:
         raise QueryError("cannot drop the currently open database", "55006")

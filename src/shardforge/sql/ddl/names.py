@@ -233,10 +233,10 @@ async def temporary_schema(ddl: Ddl) -> Schema:
     return schema
 
 
-def checked_name(name: str, *, what: str = "identifier") -> str:
+def checked_name(name: str) -> str:
     """Truncate `name` to PostgreSQL's limit of 63 bytes, as the parser does for identifiers."""
     encoded = name.encode()
-    assert encoded, f"the parser accepts no empty {what}"
+    assert encoded, "the parser accepts no empty identifier"
     return encoded[:NAME_MAX].decode(errors="ignore")
 
 

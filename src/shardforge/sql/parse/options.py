@@ -41,3 +41,14 @@ def flag(name: str, argument: Node | None) -> bool:
         case {"String": {"sval": word}} if word.lower() in ("true", "on", "false", "off"):
             return word.lower() in ("true", "on")
     raise QueryError(f"{name} requires a Boolean value", "42601")
+
+
+def constant_text(arg: Node) -> str:
+    """Convert an option's Integer, Float, Boolean or String value to text. Any other node yields an empty string."""
+    match arg:
+        case {"Integer": number}:
+            return str(number.get("ival", 0))
+        case {"Boolean": truth}:
+            return "true" if truth.get("boolval") else "false"
+    (constant,) = arg.values()
+    return str(constant.get("sval", constant.get("fval", "")))

@@ -39,10 +39,7 @@ def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
         if names[-1] in _PRESENT:
             needs = "it is required by the database system"
             raise QueryError(f"cannot drop {word} {names[-1]} because {needs}", "2BP01")
-        text = f'{word} "{".".join(names)}" does not exist'
-        if not node.get("missing_ok"):
-            raise QueryError(text, "42704")
-        ddl.notice(f"{text}, skipping")
+        ddl.skip_missing(f'{word} "{".".join(names)}" does not exist', "42704", missing_ok=bool(node.get("missing_ok")))
     return f"DROP {sql_words(kind)}"
 
 

@@ -175,16 +175,12 @@ def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relatio
     schema, name = split_name(ddl, names)
     word = WORDS[kind]
     if schema is not None and ddl.catalog.schema_by_name(schema) is None and schema != "pg_temp":
-        if not missing_ok:
-            raise QueryError(f'schema "{schema}" does not exist', "3F000")
-        ddl.notice(f'schema "{schema}" does not exist, skipping')
+        ddl.skip_missing(f'schema "{schema}" does not exist', "3F000", missing_ok=missing_ok)
         return None
     found = ddl.catalog.relation(schema, name, ddl.search_path)
     if found is None:
         text = f'{word} "{shown(schema, name)}" does not exist'
-        if not missing_ok:
-            raise QueryError(text, "42704" if kind == "OBJECT_INDEX" else "42P01")
-        ddl.notice(text + ", skipping")
+        ddl.skip_missing(text, "42704" if kind == "OBJECT_INDEX" else "42P01", missing_ok=missing_ok)
         return None
     if isinstance(found, VirtualTable):
         raise system_catalog(found)
@@ -220,9 +216,7 @@ async def _drop_schemas(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool
         name = item["String"]["sval"]
         schema = ddl.catalog.schema_by_name(name)
         if schema is None:
-            if not missing_ok:
-                raise QueryError(f'schema "{name}" does not exist', "3F000")
-            ddl.notice(f'schema "{name}" does not exist, skipping')
+            ddl.skip_missing(f'schema "{name}" does not exist', "3F000", missing_ok=missing_ok)
             continue
         if name in SYSTEM_SCHEMAS:
             raise QueryError(f"cannot drop schema {name} because it is required by the database system", "2BP01")

@@ -84,9 +84,7 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
     """Execute CREATE EXTENSION. Raises: 42710 if it is installed, 0A000 if it is not available on this node."""
     name = node["extname"]
     if is_installed(ddl, name):
-        if not node.get("if_not_exists"):
-            raise QueryError(f'extension "{name}" already exists', "42710")
-        ddl.notice(f'extension "{name}" already exists, skipping', "42710")
+        ddl.skip_existing(f'extension "{name}" already exists', "42710", if_not_exists=bool(node.get("if_not_exists")))
     elif ddl.ctx.installing:
         raise QueryError("nested CREATE EXTENSION is not supported", "0A000")
     else:

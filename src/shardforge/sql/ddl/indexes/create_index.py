@@ -77,9 +77,8 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     if "idxname" in node:
         name = checked_name(node["idxname"])
         if ddl.catalog.relation_in(schema, name) is not None:
-            if not node.get("if_not_exists"):
-                raise QueryError(f'relation "{name}" already exists', "42P07")
-            ddl.notice(f'relation "{name}" already exists, skipping', "42P07")
+            message = f'relation "{name}" already exists'
+            ddl.skip_existing(message, "42P07", if_not_exists=bool(node.get("if_not_exists")))
             return None
     else:
         name = ""

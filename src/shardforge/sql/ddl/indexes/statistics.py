@@ -46,9 +46,7 @@ async def create_statistics(ddl: Ddl, node: Node) -> str:
     schema, name = creation_place(ddl, names)
     if ddl.catalog.objects.named(ExtendedStatistics, schema.id, name) is not None:
         message = f'statistics object "{name}" already exists'
-        if not node.get("if_not_exists"):
-            raise QueryError(message, "42710")
-        ddl.notice(f"{message}, skipping", "42710")
+        ddl.skip_existing(message, "42710", if_not_exists=bool(node.get("if_not_exists")))
         return "CREATE STATISTICS"
     await ddl.put(
         ExtendedStatistics(

@@ -156,9 +156,7 @@ async def drop_role(ddl: Ddl, node: Node) -> str:
         name = spec["RoleSpec"]["rolename"]
         role = ddl.catalog.role_named(name)
         if role is None:
-            if not node.get("missing_ok"):
-                raise QueryError(f'role "{name}" does not exist', "42704")
-            ddl.notice(f'role "{name}" does not exist, skipping')
+            ddl.skip_missing(f'role "{name}" does not exist', "42704", missing_ok=bool(node.get("missing_ok")))
             continue
         if name in (ddl.ctx.user, ddl.ctx.session_user):
             who = "current" if name == ddl.ctx.user else "session"

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 from shardforge.errors import QueryError
 from shardforge.sql.ddl.context import Node
 from shardforge.sql.ddl.names import strings
+from shardforge.sql.parse.options import constant_text
 
 
 class Options:
@@ -55,9 +56,4 @@ def _text(value: Node | None) -> str | None:
             return None
         case {"TypeName": {"names": names}}:
             return ".".join(strings(names))
-        case {"Integer": number}:
-            return str(number.get("ival", 0))
-        case {"Boolean": truth}:
-            return "true" if truth.get("boolval") else "false"
-    (constant,) = value.values()
-    return str(constant.get("sval", constant.get("fval", "")))
+    return constant_text(value)

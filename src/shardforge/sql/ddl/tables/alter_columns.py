@@ -150,9 +150,8 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
     if column is None:
         if name in build.SYSTEM_COLUMNS:
             raise QueryError(f'cannot drop system column "{name}"', "0A000")
-        if not command.get("missing_ok"):
-            raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
-        ddl.notice(f'column "{name}" of relation "{table.name}" does not exist, skipping')
+        message = f'column "{name}" of relation "{table.name}" does not exist'
+        ddl.skip_missing(message, "42703", missing_ok=bool(command.get("missing_ok")))
         return table
     check_not_in_key(ddl, table, column, "drop")
     what = f"column {name} of {describe(ddl, table)}"
@@ -267,9 +266,7 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     column = build.existing_column(table, command["name"])
     if not column.identity:
         text = f'column "{column.name}" of relation "{table.name}" is not an identity column'
-        if not command.get("missing_ok"):
-            raise QueryError(text, "55000")
-        ddl.notice(text + ", skipping")
+        ddl.skip_missing(text, "55000", missing_ok=bool(command.get("missing_ok")))
         return table
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     table = await ddl.revise(build.replace_column(table, replace(column, identity="")))

@@ -46,9 +46,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
                 await refuse_in_use(ddl, target, "ALTER TABLE", with_partitions=True)
             return await remove_foreign_key(ddl, table, key.oid)
     text = f'constraint "{name}" of relation "{table.name}" does not exist'
-    if not command.get("missing_ok"):
-        raise QueryError(text, "42704")
-    ddl.notice(text + ", skipping")
+    ddl.skip_missing(text, "42704", missing_ok=bool(command.get("missing_ok")))
     return table
 
 

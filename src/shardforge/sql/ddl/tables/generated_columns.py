@@ -47,9 +47,7 @@ async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
         raise _not_of_virtual(table, column, "DROP")
     if column.generated is None:
         text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
-        if not command.get("missing_ok"):
-            raise QueryError(text, "55000")
-        ddl.notice(text + ", skipping")
+        ddl.skip_missing(text, "55000", missing_ok=bool(command.get("missing_ok")))
         return table
     table = replace(
         build.replace_column(table, replace(column, generated=None, semantics=None)), version=table.version + 1

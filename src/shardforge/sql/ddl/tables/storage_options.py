@@ -15,6 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Sharding
 from shardforge.sql.ddl.context import Node
+from shardforge.sql.parse.options import constant_text
 from shardforge.sql.types.registry import format_type, type_by_oid
 
 _INT_MAX: Final = 2**31 - 1
@@ -91,14 +92,8 @@ def option_text(arg: Any) -> str:
     if arg is None:
         return "true"
     match arg:
-        case {"Integer": value}:
-            return str(value.get("ival", 0))
-        case {"Float": value}:
-            return str(value["fval"])
-        case {"String": value}:
-            return str(value.get("sval", ""))
-        case {"Boolean": value}:
-            return "true" if value.get("boolval") else "false"
+        case {"Integer": _} | {"Float": _} | {"String": _} | {"Boolean": _}:
+            return constant_text(arg)
         case {"TypeName": value}:
             return str(value["names"][-1]["String"]["sval"])
         case {"List": {"items": items}}:

@@ -141,9 +141,7 @@ async def drop_cast(ddl: Ddl, node: Node) -> str:
         text = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)}"
         if _is_fixed(source, target):
             raise QueryError(f"cannot drop {text} because it is required by the database system", "2BP01")
-        if not node.get("missing_ok"):
-            raise QueryError(f"{text} does not exist", "42704")
-        ddl.notice(f"{text} does not exist, skipping")
+        ddl.skip_missing(f"{text} does not exist", "42704", missing_ok=bool(node.get("missing_ok")))
         return "DROP CAST"
     _check_owner(ddl, source, target)
     check_droppable(ddl, [found[1]])

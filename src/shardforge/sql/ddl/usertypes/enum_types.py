@@ -81,9 +81,8 @@ async def alter_enum(ddl: Ddl, node: Node) -> str:
         text = node.get("newVal", "")
         _check_label(text)
         if any(label.name == text for label in enum.labels):
-            if not node.get("skipIfNewValExists"):
-                raise QueryError(f'enum label "{text}" already exists', "42710")
-            ddl.notice(f'enum label "{text}" already exists, skipping', "42710")
+            message = f'enum label "{text}" already exists'
+            ddl.skip_existing(message, "42710", if_not_exists=bool(node.get("skipIfNewValExists")))
             return "ALTER TYPE"
         place, order = place_of(enum, neighbor, after=after)
         added = EnumLabel(await ddl.new_oid(), text, order)

@@ -123,9 +123,7 @@ def _drop(ddl: Ddl, known: dict[int, tuple[int, ...]], tokens: list[int], *, mis
     for token in tokens:
         if known.pop(token, None) is None:
             message = f'mapping for token type "{aliases[token]}" does not exist'
-            if not missing_ok:
-                raise QueryError(message, "42704")
-            ddl.notice(f"{message}, skipping")
+            ddl.skip_missing(message, "42704", missing_ok=missing_ok)
 
 
 def _mapped(found: SearchConfiguration, token: int) -> QueryError:

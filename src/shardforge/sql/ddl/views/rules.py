@@ -111,9 +111,8 @@ async def drop_rule(ddl: Ddl, node: Node) -> str:
             raise QueryError(message, "2BP01", hint=f"You can drop view {found.name} instead.")
         rules = found.rules if isinstance(found, Table | View) else ()
         if all(rule.name != name for rule in rules):
-            if not node.get("missing_ok"):
-                raise QueryError(f"{what} does not exist", "42P01" if found is None else "42704")
-            ddl.notice(f"{what} does not exist, skipping")
+            message = f"{what} does not exist"
+            ddl.skip_missing(message, "42P01" if found is None else "42704", missing_ok=bool(node.get("missing_ok")))
             continue
         assert isinstance(found, Table | View), "it has rules"
         if ddl.ctx.access is not None and not ddl.ctx.access.owns(found):
