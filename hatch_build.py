@@ -46,7 +46,7 @@ COMPILED: Final = {
         " statement_timer"
     ),
     "shard.calls": "replies verdicts",
-    "shard.client": "client door router",
+    "shard.client": "client local_access router",
     "shard.copies": "boards copy mirror pending_keys",
     "shard.host": "lease",
     "shard.leader": (
@@ -58,7 +58,7 @@ COMPILED: Final = {
     "shard.oracle": "authority client cluster_time corrected_clock timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
     "shard.sharing": "copies loans rounds snapshots",
-    "shard.state": "application dirt parcels weights",
+    "shard.state": "application dirty_prefixes parcels weights",
     "shard.timeline": "timeline",
     "shard.transport": "peers",
     "sql.bulk": "framing",
@@ -97,7 +97,7 @@ COMPILED: Final = {
     "storage.rocksdb": "engine memory mirror native_batch reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",
     "storage.wal": "format index log",
-    "telemetry": "counters statement_tallies usage ways",
+    "telemetry": "counters execution_paths statement_tallies usage",
     "txn": (
         "attempt commit conditional_locks coordinator entry_locks first_free hidden lock_batches locking lone_change "
         "many_rows membership newest point_reads proposals read_views reader records row_locks rows savepoints scan "

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from functools import partial
 
-from shardforge.backup.place import Place
+from shardforge.backup.destination import Destination
 from shardforge.errors import StorageError
 
 
@@ -21,7 +21,7 @@ class Fault(Enum):
 class FaultyPlace:
     """Passes calls on to a place. Each deleted object counts as a call, as it does at a store."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: Destination) -> None:
         self.struck = ""
         """The call that the fault has struck. It stays empty if the work makes too few calls."""
         self._place = place

@@ -13,10 +13,10 @@ from random import Random
 from msgspec.structs import replace
 
 from shardforge.cluster.goal import next_step, nodes_of, without
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, machines_ever, odd, taken_out
 from shardforge.cluster.placement import Move, ShardState, View, choose
-from shardforge.cluster.plan import History, Plan, Settings, plan_of
+from shardforge.cluster.plan import MoveTracker, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares, will_hold
 from shardforge.cluster.work import weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -67,7 +67,7 @@ class Model:
         self.silent: set[NodeId] = set()
         """Those that do not answer at this moment."""
         self.now = 0.0
-        self.history = History(REST_SECONDS)
+        self.history = MoveTracker(REST_SECONDS)
         self.settings = Settings(Balance(THRESHOLD), moves_max, transfers_max=64)
         self.score = Score()
         self._caught_up: dict[tuple[ShardId, NodeId], float] = {}
@@ -156,7 +156,7 @@ class Model:
         present = frozenset(n for n, m in self.members.items() if m.state != LEFT)
         down = present & self.dead
         silent = present & (self.dead | self.silent)
-        return View(self.members.values(), Sight(present - silent, silent, down), self.factor)
+        return View(self.members.values(), LivenessSnapshot(present - silent, silent, down), self.factor)
 
     def round(self, *, balancing: bool = True) -> Plan:
         """One plan, and what comes of it."""

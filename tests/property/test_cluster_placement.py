@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from shardforge.cluster import plan, rebalance
 from shardforge.cluster.goal import nodes_of
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import LEFT, Member
 from shardforge.cluster.placement import View, choose
 from shardforge.cluster.rebalance import will_hold
@@ -247,7 +247,7 @@ def views(draw: st.DrawFn) -> View:
         locality = draw(st.sampled_from([f"z=z{zone},h=h{host}", f"z=z{zone},h=h{host}", ""]))
         members.append(Member(NodeId(node), "", locality=locality))
     alive = frozenset(member.id for member in members)
-    return View(members, Sight(alive), draw(st.sampled_from([3, 5])))
+    return View(members, LivenessSnapshot(alive), draw(st.sampled_from([3, 5])))
 
 
 @given(views())

@@ -6,14 +6,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardforge.scheduler import hashtables
-from shardforge.scheduler.hashtables import KEYS_MAX, Divided, key_set, roomy
+from shardforge.scheduler.hashtables import KEYS_MAX, PartitionedDict, key_set, roomy
 
 KEYS = st.integers(-50, 50) | st.none() | st.tuples(st.integers(0, 3), st.text("ab", max_size=2))
 
 
 @given(st.lists(st.tuples(KEYS, st.none() | st.integers())))
 def test_it_is_a_dictionary(changes):
-    table, expected = Divided([]), {}
+    table, expected = PartitionedDict([]), {}
     for key, value in changes:
         for one in table, expected:
             if value is None:
@@ -30,7 +30,7 @@ def test_only_a_large_dictionary_is_divided(pacer):
     table[-1] = None
     divided = roomy(table)
     assert pacer.yields > 1000
-    assert isinstance(divided, Divided)
+    assert isinstance(divided, PartitionedDict)
     assert divided == table
     assert roomy(divided) is divided
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_table_expression
 from shardforge.sql.bind.tree import BoolOp, Const, LengthCoercion
-from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse, parse_expression
 from shardforge.sql.stored.expressions import NewExpression
@@ -182,7 +182,7 @@ def test_the_former_spelling_is_bound_to_the_same_tree(text, pretty):
 
     def text_of(expression):
         stored = former_text(expression, NAMES)
-        return expression_text(READER, stored, Place(TABLE), Style(pretty)) if pretty else stored
+        return expression_text(READER, stored, ExpressionContext(TABLE), Style(pretty)) if pretty else stored
 
     written = text_of(bound)
     again = as_written(written)
@@ -195,10 +195,10 @@ def test_the_former_spelling_is_bound_to_the_same_tree(text, pretty):
 
 @given(text=typed_expressions())
 def test_an_expression_keeps_its_tree_when_it_is_stored_or_converted(text):
-    env, new = environment(CATALOG, text), NewExpression(parse_expression(text), Place(TABLE))
+    env, new = environment(CATALOG, text), NewExpression(parse_expression(text), ExpressionContext(TABLE))
     written = bind_table_expression(new.node, TABLE, dataclasses.replace(env, keep_conversions=True), as_text=True)
     bound = bind_table_expression(parse_expression(text), TABLE, env)
     assert bind_table_expression(new.stored(CATALOG, written), TABLE, env) == bound
     former = former_text(written, NAMES)
-    again = converted(env, Place(TABLE), former)
+    again = converted(env, ExpressionContext(TABLE), former)
     assert bind_table_expression(again, TABLE, env) == bind_table_expression(former, TABLE, env)

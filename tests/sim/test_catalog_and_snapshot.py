@@ -13,8 +13,8 @@ from shardforge.shard.calls.copies import AskSnapshot
 from shardforge.shard.calls.reads import ReadKeys
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
-from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED, Publisher
+from shardforge.sql.catalog.sharing.remote_locks import RELEASE
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.ddl import databases
 from shardforge.sql.ddl.tables import partition_changes

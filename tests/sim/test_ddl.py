@@ -9,7 +9,7 @@ from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.purge import BUILDING
 from shardforge.sql.catalog.sharing import journal
-from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST
+from shardforge.sql.catalog.sharing.remote_locks import RELEASE, REQUEST
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.ddl.backfill import writer
 from tests.sim.scenes import now, run_scene, until

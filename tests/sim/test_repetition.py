@@ -11,7 +11,7 @@ from shardforge.server.pgwire import frontend
 from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.leader.leader import lost_locks
 from shardforge.sim.driver import message
-from shardforge.sql.session.transaction.repetition import REPETITIONS_MAX
+from shardforge.sql.session.transaction.retry import REPETITIONS_MAX
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
 from tests.asynchronous import given_by

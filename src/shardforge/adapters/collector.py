@@ -22,7 +22,7 @@ from shardforge.adapters.frozen import HAS_RINGS
 from shardforge.scheduler.heap import resident_bytes
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.host.rest import in_step
+from shardforge.shard.host.idle import in_step
 
 THRESHOLDS: Final = (5_000, 2, 1 << 30)
 """An automatic collection scans at most the youngest 20,000 objects, which takes about 6 ms."""

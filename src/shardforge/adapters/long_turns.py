@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from shardforge.adapters import alarm
 from shardforge.adapters.collector import CollectionTimes
-from shardforge.shard.host.rest import in_step
+from shardforge.shard.host.idle import in_step
 
 LONG_SECONDS: Final = 0.25
 RING_SECONDS: Final = 0.1

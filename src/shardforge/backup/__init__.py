@@ -4,7 +4,7 @@ Backups are stored at a *destination*, which is a folder or an object store. A b
 incremental backup builds on a base backup, and a *chain* is a full backup with the incremental ones that follow it. A
 *series* is the sequence of backups that the schedule or `backup run` makes at intervals.
 
-    place         reads and writes a destination
+    destination   reads and writes a destination
     folder        file operations for a destination that is a folder
     store_errors  translates the errors of folders and of each provider's object store
     threads       the threads that do blocking I/O on a destination
@@ -30,7 +30,7 @@ incremental backup builds on a base backup, and a *chain* is a full backup with 
     upkeep        verification and retention
     transfer      splits rows that are larger than a message
     gauge         estimates progress for progress bars
-    patience      retries calls when a node is lost
+    retries       retries calls when a node is lost
 
 The modules above run in the process that makes the backup, which need not be a node. They call a node through the
 `Cluster` interface. On the node, `local` implements that interface, and `plan` decides what is restored under which
@@ -39,7 +39,7 @@ name. They use these modules:
     by_workers    uses bulk workers to read files for a backup and write files for a restore
     whole         restores a whole cluster into an empty one
     table_copy    decides what is restored with a single table, and which links are cut
-    surroundings  maps the dependencies of restored tables to existing objects, or restores them
+    dependencies  maps the dependencies of restored tables to existing objects, or restores them
     missing_roles creates the roles that restored objects need
     names         looks up and assigns names in the target database
     borrowing     locks the existing objects that restored ones use, until the restore commits

@@ -27,12 +27,12 @@ from msgspec.structs import replace
 from shardforge import limits
 from shardforge.backup import blocks, documents
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
+from shardforge.backup.destination import Destination
 from shardforge.backup.header import Header, check_header, copy_header, read_header, unlock
 from shardforge.backup.keys import ORIGINAL, KeyFile, MissingKey, read_key_file
 from shardforge.backup.layout import HEADER, last_claim_in
 from shardforge.backup.lineage import Lineage, remembers, with_lineage
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
-from shardforge.backup.place import Place
 from shardforge.backup.process import Process, this_process
 from shardforge.backup.started import Started
 from shardforge.errors import StorageError
@@ -199,7 +199,7 @@ class Archive:
 
     def __init__(
         self,
-        place: Place,
+        place: Destination,
         header: Header,
         codec: Codec,
         run: Run = to_thread,
@@ -222,7 +222,7 @@ class Archive:
         self._warned: set[str] = set()
 
     @classmethod
-    async def open(cls, place: Place, key: Path | bytes | None = None, *, create: bool = False) -> Archive:
+    async def open(cls, place: Destination, key: Path | bytes | None = None, *, create: bool = False) -> Archive:
         """Open the archive at a destination. With `create`, initialize one if there is none.
 
         `key` is the path or the contents of a key file. Raises QueryError for a missing or wrong key.

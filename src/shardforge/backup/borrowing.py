@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from shardforge.backup.surroundings import is_built_in, meaning_of
+from shardforge.backup.dependencies import is_built_in, meaning_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.descriptors import PUBLIC_SCHEMA, Domain, RowType, fields_of

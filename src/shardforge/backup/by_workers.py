@@ -31,7 +31,7 @@ from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.storage.engine import Pair
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.feeds.history import History, Place, Wanted
+from shardforge.txn.feeds.history import History, HistoryCursor, Wanted
 
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 4 << 20, small=600)
 IDLE_SECONDS: Final = 30.0
@@ -98,11 +98,11 @@ class FilePages:
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
         """Return the page at a cursor, or None if it should be read without a worker. Raises like `History.page`."""
-        place = Place.of(cursor)
+        place = HistoryCursor.of(cursor)
         if place.is_end:
             return None
         shard = self._coordinator.router.shard_of(place.key)
-        if wanted.after and place == Place(shard.descriptor.span.start):
+        if wanted.after and place == HistoryCursor(shard.descriptor.span.start):
             return None  # most shards have few changes, so a worker takes over only if a page ends inside the shard
         return await self._read_here(wanted, cursor) or await self._read_at_leader(shard, wanted, cursor)
 
@@ -124,7 +124,7 @@ class FilePages:
 
     async def _read_here(self, wanted: Wanted, cursor: bytes) -> Page | None:
         try:
-            work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, Place.of(cursor))
+            work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, HistoryCursor.of(cursor))
             if work is None:
                 return None
             packed: Packed = await undone_by(work.call("page", kind=Packed), work.close)
@@ -133,7 +133,7 @@ class FilePages:
                 raise
             log.debug("reading a backup page without a worker: %s", error)
             return None
-        behind = Place.of(packed.behind)
+        behind = HistoryCursor.of(packed.behind)
         if behind.version:
             await self._waiting.keep((wanted, behind.cursor), work)
         else:
@@ -141,7 +141,7 @@ class FilePages:
         end = await self._history.checked(wanted, [], behind)
         return Page(packed.data, packed.count, packed.first, packed.last, end.cursor, end.passed, packed.count > 0)
 
-    async def _begin(self, wanted: Wanted, place: Place) -> Work | None:
+    async def _begin(self, wanted: Wanted, place: HistoryCursor) -> Work | None:
         if place.is_end or not await self._history.is_applied(wanted.until):
             return None
         shard = self._coordinator.router.shard_of(place.key)
@@ -154,8 +154,8 @@ class FilePages:
         await work.close()
         return None
 
-    async def _give_copy(self, work: Work, shard: Shard, wanted: Wanted, place: Place) -> bool:
-        path, end = work.folder / "copy", Place(shard.descriptor.span.end)
+    async def _give_copy(self, work: Work, shard: Shard, wanted: Wanted, place: HistoryCursor) -> bool:
+        path, end = work.folder / "copy", HistoryCursor(shard.descriptor.span.end)
         try:
             if not await self._coordinator.copies.checkpoints.make(shard, (), wanted.until, path):
                 return False
@@ -166,7 +166,7 @@ class FilePages:
         return True
 
 
-class FileLanding:
+class FileIngest:
     """Ingests the pages of restores as sorted files. Small pages are written directly."""
 
     def __init__(

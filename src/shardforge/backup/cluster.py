@@ -68,7 +68,7 @@ def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: Protected
     return replace(max(old, new, key=lambda row: row.expires_us), timestamp=timestamp)
 
 
-class PlaceState(NamedTuple):
+class DestinationState(NamedTuple):
     """The cluster's view of the backups at one destination. Times are microseconds since 1970, or 0 for none."""
 
     place: str
@@ -78,7 +78,7 @@ class PlaceState(NamedTuple):
     continuous: bool
 
 
-def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[PlaceState]:
+def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[DestinationState]:
     """Return the state of each destination for which the cluster has a protected timestamp."""
     found = []
     for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(OF_SLOT)}):
@@ -86,7 +86,7 @@ def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) 
         rows = (last, protected.get(newest_protection(place)), full)
         times = [0 if one is None else timeline.time_of(one.timestamp) for one in rows]
         running = sum(name.startswith(f"{place}+") for name in protected)
-        found.append(PlaceState(place, max(times), times[2], running, last is not None and last.versions))
+        found.append(DestinationState(place, max(times), times[2], running, last is not None and last.versions))
     return found
 
 

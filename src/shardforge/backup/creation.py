@@ -43,7 +43,7 @@ from shardforge.backup.decisions import Asked, Begin, Discard, Facts, Refuse, Re
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.header import FORMAT, copy_header
 from shardforge.backup.ownership import admit, check_claim
-from shardforge.backup.patience import patient
+from shardforge.backup.retries import patient
 from shardforge.backup.started import NOBODY, Maker, Started, maker_of
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
@@ -82,7 +82,7 @@ async def create(
     """Make a backup of the current state. It is incremental if the changes are known and `full` is false.
 
     - `keep_seconds`: how long the cluster retains every change, so that the next backup can restore any point in time.
-    - `take_over`: accept a destination that belongs to another cluster, which otherwise raises ForeignPlaceError.
+    - `take_over`: accept a destination that belongs to another cluster, which otherwise raises ForeignDestinationError.
     - `scheduled`: this process is the controller, so no earlier controller is still making backups.
     - `in_series`: the caller runs the slow work, `finish_full` and pruning, concurrently with its backups.
     - `on_full`: called when a full backup is started and left for `finish_full` to complete.

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from shardforge.backup.blocks import Codec, damaged
-from shardforge.backup.place import Place
+from shardforge.backup.destination import Destination
 from shardforge.errors import StorageError
 
 _UNREADABLE: Final = ("XX001", "42501")
@@ -27,7 +27,7 @@ def decoded[S](data: bytes, kind: type[S], name: str) -> S:
         raise damaged(name) from error
 
 
-async def read[S](place: Place, codec: Codec, name: str, kind: type[S]) -> S | str | None:
+async def read[S](place: Destination, codec: Codec, name: str, kind: type[S]) -> S | str | None:
     """Return the document, or the reason why it cannot be read, or None if it does not exist."""
     try:
         stored = await place.get(name)

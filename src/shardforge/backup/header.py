@@ -18,9 +18,9 @@ import msgspec
 
 from shardforge.backup import documents
 from shardforge.backup.blocks import Codec
+from shardforge.backup.destination import Destination, NoDestinationError
 from shardforge.backup.keys import ORIGINAL, Key, KeyFile, first_secret, keys_in
 from shardforge.backup.layout import HEADER, is_of_a_backup
-from shardforge.backup.place import NoPlaceError, Place
 from shardforge.errors import QueryError, StorageError
 
 FORMAT: Final = 1
@@ -42,7 +42,7 @@ class Header(msgspec.Struct, frozen=True):
     """A known plaintext, encrypted with the original key."""
 
 
-async def read_header(place: Place, name: str = HEADER) -> Header | None:
+async def read_header(place: Destination, name: str = HEADER) -> Header | None:
     """Read the header or a copy of it. Returns None if it is missing, corrupt or archived."""
     found = await documents.read(place, Codec(), name, Header)
     return found if isinstance(found, Header) else None
@@ -51,7 +51,7 @@ async def read_header(place: Place, name: str = HEADER) -> Header | None:
 # ---- opening a destination -------------------------------------------------------------------------
 
 
-async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[Header, Codec]:
+async def unlock(place: Destination, file: KeyFile | None, *, create: bool) -> tuple[Header, Codec]:
     """Return a destination's header and the codec for its backups. Raises QueryError for a missing or wrong key."""
     tried = set()
     async with aclosing(_headers(place, file, create=create)) as headers:
@@ -63,7 +63,7 @@ async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[H
     raise QueryError("the key file does not match these backups", "28P01", hint=hint)
 
 
-async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header]:
+async def _headers(place: Destination, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header]:
     """Yield the header and then its copies. Raises if none can be read or created."""
     if (found := await read_header(place)) is not None:
         yield found
@@ -79,7 +79,7 @@ async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> Async
     if data is None and create and names:
         raise QueryError("the destination contains other files", "55000", hint="Choose an empty folder.")
     if data is None:
-        raise NoPlaceError("there is no backup at that destination")
+        raise NoDestinationError("there is no backup at that destination")
     yield documents.decoded(data, Header, HEADER)
 
 
@@ -95,7 +95,7 @@ def _new_header(file: KeyFile | None) -> Header:
     return Header(FORMAT, name, True, salt.hex(), check.hex())
 
 
-async def _codec(place: Place, header: Header, file: KeyFile | None) -> Codec | None:
+async def _codec(place: Destination, header: Header, file: KeyFile | None) -> Codec | None:
     """Return the codec, or None if no key in the file has been used at this destination.
 
     A wrong key file must not be mistaken for a key rotation.
@@ -132,7 +132,7 @@ def _is_original(header: Header, secret: bytes) -> bool:
 # ---- maintaining the header --------------------------------------------------------------------------
 
 
-async def check_header(place: Place, header: Header) -> None:
+async def check_header(place: Destination, header: Header) -> None:
     """Rewrite a lost or corrupt header.
 
     Raises StorageError 55006 if a header with another id has replaced it, which a store without conditional writes
@@ -149,7 +149,7 @@ async def check_header(place: Place, header: Header) -> None:
             return
 
 
-async def copy_header(place: Place, header: Header, full: str, sizes: Mapping[str, int]) -> bool:
+async def copy_header(place: Destination, header: Header, full: str, sizes: Mapping[str, int]) -> bool:
     """Store a full backup's copy of the header, unless `sizes` lists it. Returns whether a write was attempted."""
     name, data = f"{full}/header", documents.encoded(header)
     if sizes.get(name) == len(data):
@@ -158,7 +158,7 @@ async def copy_header(place: Place, header: Header, full: str, sizes: Mapping[st
     return True
 
 
-async def _put_if_allowed(place: Place, name: str, header: Header) -> None:
+async def _put_if_allowed(place: Destination, name: str, header: Header) -> None:
     """Write the header, but only warn if that is denied. A write-once destination must still accept backups."""
     try:
         await place.put(name, documents.encoded(header))

@@ -18,7 +18,7 @@ from shardforge.backup.cluster import (
     Held,
     full_protection,
 )
-from shardforge.backup.patience import patient
+from shardforge.backup.retries import patient
 from shardforge.backup.started import Started
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp

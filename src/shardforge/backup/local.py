@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from shardforge import limits
 from shardforge.backup.borrowing import hold_borrowed, hold_lent_types
-from shardforge.backup.by_workers import FileLanding, FilePages
+from shardforge.backup.by_workers import FileIngest, FilePages
 from shardforge.backup.cluster import (
     NO_TIMESTAMP,
     PAGE_BYTES,
@@ -44,7 +44,7 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import preemptible, run_preemptible
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.catalog import codec
@@ -57,7 +57,7 @@ from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists
 from shardforge.sql.session.cluster.system_settings import announce_settings
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
@@ -110,7 +110,7 @@ class _Planned(NamedTuple):
 
 
 def _planned(attempt: int, plan: Plan) -> _Planned:
-    return _Planned(attempt, plan, Keys(plan.tables, Numbers(plan.types), regs=plan.regs))
+    return _Planned(attempt, plan, Keys(plan.tables, OidMap(plan.types), regs=plan.regs))
 
 
 class LocalCluster:
@@ -128,7 +128,7 @@ class LocalCluster:
         assert instance.workers is not None, "a member has workers"
         assert instance.announce_rows is not None, "a member knows the controller"
         self._pages = FilePages(self._coordinator, self._history, instance.workers)
-        self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
+        self._landing = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
         self._plans: dict[str, _Planned] = {}
         self._noted_ns: dict[str, int] = {}
 
@@ -341,7 +341,7 @@ class LocalCluster:
 
     def job(self) -> Job:
         """Return the job that cleans up after abandoned restores."""
-        clock, lull = self._instance.clock, Lull(longest_seconds=10 * TICK_SECONDS)
+        clock, lull = self._instance.clock, IdleSkipper(longest_seconds=10 * TICK_SECONDS)
 
         async def wait() -> None:
             await clock.sleep(TICK_SECONDS)

@@ -54,7 +54,7 @@ class Claim(msgspec.Struct, frozen=True):
     """
 
 
-class ForeignPlaceError(QueryError):
+class ForeignDestinationError(QueryError):
     """The destination belongs to another cluster. Retrying does not help."""
 
     def __init__(self, message: str) -> None:
@@ -64,16 +64,16 @@ class ForeignPlaceError(QueryError):
 async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take_over: bool) -> tuple[int, Lineage]:
     """Check that a cluster may write to a destination, and return the number and lineage of its claim.
 
-    `backups` must have been listed before `held` was taken. Raises ForeignPlaceError.
+    `backups` must have been listed before `held` was taken. Raises ForeignDestinationError.
     """
     claims, last = await _last_claim(archive, backups, needs_key=not take_over)
     owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
     elif owner and owner != held.cluster:
-        raise ForeignPlaceError(f"the destination holds the backups of another cluster, {owner}")
+        raise ForeignDestinationError(f"the destination holds the backups of another cluster, {owner}")
     elif _has_twin(backups, held):
-        raise ForeignPlaceError("this cluster's destination has a backup that was made by a copy of its disks")
+        raise ForeignDestinationError("this cluster's destination has a backup that was made by a copy of its disks")
     elif backups and not owner and not (held.last or held.full):
         log.warning("claiming a destination whose backups have no cluster id and are unknown to this cluster")
     claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over), archive.codec.key)
@@ -101,14 +101,16 @@ async def inherit(
 ) -> None:
     """Claim a destination that one of the cluster's predecessors owns, without making a backup.
 
-    `now` is a timestamp of this cluster. Raises ForeignPlaceError if a third cluster owns the destination.
+    `now` is a timestamp of this cluster. Raises ForeignDestinationError if a third cluster owns the destination.
     """
     claims, last = await _last_claim(archive, backups)
     owner = last.cluster
     if claims and owner == cluster:
         return
     if owner not in ("", cluster, *predecessors):
-        raise ForeignPlaceError(f"the destination now belongs to a cluster that this one has not followed, {owner}")
+        raise ForeignDestinationError(
+            f"the destination now belongs to a cluster that this one has not followed, {owner}"
+        )
     _check_order(backups, now)
     await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now), archive.codec.key))
 
@@ -117,7 +119,7 @@ async def _write_claim(archive: Archive, number: int, claim: Claim) -> None:
     await archive.write(claim_name(number), claim, once=True)
     found = await archive.document(claim_name(number), Claim)
     if not isinstance(found, Claim) or found.cluster != claim.cluster:
-        raise ForeignPlaceError("another cluster has just claimed the destination")
+        raise ForeignDestinationError("another cluster has just claimed the destination")
 
 
 async def owner_of(archive: Archive) -> str:
@@ -128,7 +130,7 @@ async def owner_of(archive: Archive) -> str:
 
 
 async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
-    """Raise ForeignPlaceError if another cluster has claimed the destination since `admit` returned `claim`."""
+    """Raise ForeignDestinationError if another cluster has claimed the destination since `admit` returned `claim`."""
     for number in count(claim + 1):
         later = await archive.document(claim_name(number), Claim)
         if isinstance(later, MissingKey):
@@ -136,7 +138,7 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
         if not isinstance(later, Claim):
             return
         if later.cluster != cluster:
-            raise ForeignPlaceError(f"cluster {later.cluster} has taken over the destination")
+            raise ForeignDestinationError(f"cluster {later.cluster} has taken over the destination")
 
 
 async def is_owner(archive: Archive, backups: Sequence[Backup], held: Held) -> bool:

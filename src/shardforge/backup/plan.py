@@ -32,7 +32,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Databa
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.stored.numbers import Numbers, lasting, renumber
+from shardforge.sql.stored.oid_map import OidMap, lasting, renumber
 from shardforge.sql.stored.reg_values import UNCHANGED, RegColumns, RegMap
 from shardforge.sql.stored.staleness import as_restored
 from shardforge.sql.types.oids import REGROLE
@@ -232,13 +232,13 @@ class Planner:
         stored = sorted(_storage_of(found) for _, found in objects if isinstance(found, Table | Sequence))
         storages = {old: await self._catalog.new_oid() for old in stored}  # preserves the key order
         for home, found in objects:
-            new = Numbers({}).descriptor(without_unknown_roles(found, self._roles))
+            new = OidMap({}).descriptor(without_unknown_roles(found, self._roles))
             if isinstance(found, Table | Sequence):
                 new = replace(new, storage_id=storages[_storage_of(found)])
             self._add(home, found, new)
         return Plan(tuple(self._rows), tuple(self._tables), self._positions).with_notices(self._notices)
 
-    async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: Numbers) -> None:
+    async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: OidMap) -> None:
         """Add objects of the backup to the plan. Their new oids are added to `oids`, which `numbers` reads."""
         await self._create_missing_roles(objects)
         oids |= self._roles
@@ -271,7 +271,7 @@ class Planner:
             self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
             if known is not None:
                 self._notices.update(dict.fromkeys(password_notices(known, role), Omitted.PASSWORDS))
-        await self._make(0, [*self._contents.roles.values()], self._roles, Numbers(self._roles))
+        await self._make(0, [*self._contents.roles.values()], self._roles, OidMap(self._roles))
 
     def _know_roles(self) -> None:
         """Map each role of the backup to the existing role with the same name."""
@@ -324,7 +324,7 @@ class Planner:
                 elif inside.schema_by_id(schema.id) is not None:
                     oids[schema.id] = await self._catalog.new_oid()
         self._reg_columns.add(objects, objects)
-        await self._make(oids[database.id], [database, *objects], oids, Numbers(oids))
+        await self._make(oids[database.id], [database, *objects], oids, OidMap(oids))
 
     async def _table(self, database: Database, wanted: Selection) -> None:
         inside = self._catalog.current(database.name)
@@ -340,7 +340,7 @@ class Planner:
         made: list[Descriptor] = [
             as_restored(one, database, inside.database) if isinstance(one, Table) else one for one in copy.made
         ]
-        await self._make(inside.database.id, made, oids, Numbers(oids, copy.namesakes))
+        await self._make(inside.database.id, made, oids, OidMap(oids, copy.namesakes))
         for found in each(objects):
             for oid in self._reg_columns.nameable(found):
                 if (namesake := copy.namesake(oid)) is not None:

@@ -24,8 +24,8 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_WORKER, Cluster
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.omissions import Omitted
-from shardforge.backup.patience import BACKOFF, patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
+from shardforge.backup.retries import BACKOFF, patient
 from shardforge.backup.state import State
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge.backup.dependencies import Dependencies
 from shardforge.backup.names import Names, Object, cut, described, readings, unquoted
 from shardforge.backup.omissions import Notices, Omitted
-from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Policy, Schema, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
@@ -46,7 +46,7 @@ class TableCopy(NamedTuple):
     lent: dict[int, int]
     namesakes: dict[int, int]
     namesake: Callable[[int], int | None]
-    """`lent`, `namesakes` and `namesake` are as in `Surroundings`."""
+    """`lent`, `namesakes` and `namesake` are as in `Dependencies`."""
     notices: Notices
 
 
@@ -78,7 +78,7 @@ class _Family:
         self._new_names = {one.id: self._names.take(one, self._wanted_name(one)) for one in self._members}
         self._own = {oid for one in self._members for oid in own_oids(one)}
         renamed = {oid for one in self._members if self._new_names[one.id] != one.name for oid in own_oids(one)}
-        self._around = Surroundings(inside, self._names, self._holders, self._own, renamed)
+        self._around = Dependencies(inside, self._names, self._holders, self._own, renamed)
 
     def copy(self) -> TableCopy:
         """Return the plan. Raises QueryError 42704."""

@@ -92,9 +92,9 @@ def _run[T](work: Coroutine[Any, Any, T]) -> T:
 
 async def _archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
     from shardforge.backup.archive import Archive  # imported lazily to keep other commands fast
-    from shardforge.backup.place import StoredPlace
+    from shardforge.backup.destination import StoredDestination
 
-    return await Archive.open(StoredPlace(destination, create=create), key_file, create=create)
+    return await Archive.open(StoredDestination(destination, create=create), key_file, create=create)
 
 
 async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
@@ -201,9 +201,9 @@ class _Printer:
         typer.echo(_line(backup))
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
-        from shardforge.backup.ownership import ForeignPlaceError
+        from shardforge.backup.ownership import ForeignDestinationError
 
-        if isinstance(error, ForeignPlaceError):
+        if isinstance(error, ForeignDestinationError):
             raise error
         then = "the attempt continues" if pause is None else f"the next attempt is in {pause:.0f} s"
         typer.echo(f"shardforge: {error} ({then})", err=True)

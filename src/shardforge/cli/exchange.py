@@ -25,7 +25,7 @@ _CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
 _LINES_A_WRITE: Final = 1000
 
 
-class Exchange:
+class QueryRunner:
     """One connection and its output format."""
 
     def __init__(self, connection: psycopg.Connection[Any], script: Script) -> None:

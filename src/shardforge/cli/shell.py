@@ -16,7 +16,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.sql import SQL, Identifier
 
 from shardforge.cli.aligned import Column, aligned
-from shardforge.cli.exchange import Exchange
+from shardforge.cli.exchange import QueryRunner
 from shardforge.cli.script import Script
 from shardforge.config import libpq
 
@@ -41,7 +41,7 @@ class Shell:
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._connection = connection
-        self._exchange = Exchange(connection, Script(sys.stdin.buffer))
+        self._exchange = QueryRunner(connection, Script(sys.stdin.buffer))
         self._is_timing = False
         self._restriction = ""
 

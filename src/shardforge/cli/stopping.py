@@ -34,7 +34,7 @@ _REFUSALS: Final = ("28000", "28P01", "42501", "F0000")
 """Errors that a retry cannot fix."""
 
 
-class _Sign(Enum):
+class _ProbeResult(Enum):
     """The result of probing the node's port."""
 
     ABSENT = auto()
@@ -69,8 +69,8 @@ def prepare_stop(
         remote = remote_of(config=config or Path(os.devnull))
         address = load(config, os.environ, {}).cluster.bind_address
         told = ""
-        while (sign := _knock(address)) is not _Sign.ABSENT:
-            if sign is _Sign.ALIVE:
+        while (sign := _knock(address)) is not _ProbeResult.ABSENT:
+            if sign is _ProbeResult.ALIVE:
                 heard = time.monotonic()
                 reason = _obstacle(remote, leave=leave, check=check)
             elif time.monotonic() < heard + SILENCE_SECONDS:
@@ -86,7 +86,7 @@ def prepare_stop(
                 raise typer.Exit(EXIT_NEEDED)
             told = reason
             time.sleep(PAUSE_SECONDS * random.uniform(0.5, 1.5))  # jitter: two nodes in lockstep would block each other
-        if sign is _Sign.ABSENT:  # a wrong address must not be mistaken for permission to stop
+        if sign is _ProbeResult.ABSENT:  # a wrong address must not be mistaken for permission to stop
             typer.echo(f"no node is listening on {address}, so there is nothing to wait for", err=True)
     except DatabaseError as error:
         fail(error)
@@ -114,7 +114,7 @@ def _obstacle(remote: Remote, *, leave: bool, check: bool) -> str:
     return f"node {presence.node} is handing over its replicas"  # the node exits by itself once it has left
 
 
-def _knock(address: str) -> _Sign:
+def _knock(address: str) -> _ProbeResult:
     """Probe whether the node's event loop is running. Certificate or name errors cannot make a live node look hung."""
     host, port = split_address(address)
     if is_wildcard(host):
@@ -124,9 +124,9 @@ def _knock(address: str) -> _Sign:
             connection.sendall(_KNOCK)
             connection.recv(1)
     except ConnectionRefusedError:
-        return _Sign.ABSENT
+        return _ProbeResult.ABSENT
     except TimeoutError:
-        return _Sign.SILENT
+        return _ProbeResult.SILENT
     except OSError:  # inconclusive, so the caller queries the node
-        return _Sign.ALIVE
-    return _Sign.ALIVE
+        return _ProbeResult.ALIVE
+    return _ProbeResult.ALIVE

@@ -25,7 +25,7 @@ from shardforge.client.addresses import target_of
 from shardforge.client.calls import Channels, Target, not_connected
 from shardforge.client.flows import Flow, deadline_in, run, run_async, seconds_until
 from shardforge.client.frames import Query, load
-from shardforge.client.pool import CALLS_MAX, Link, Pool
+from shardforge.client.pool import CALLS_MAX, Pool, PooledConnection
 from shardforge.client.statements import Column, Result, Statement, TransactionResult, execute, transaction
 from shardforge.v1 import database_pb2 as pb
 
@@ -92,7 +92,7 @@ class Client:
         finally:
             self._pool.threads.release()
 
-    def _call_sql[T](self, settings: Mapping[str, str] | None, work: Callable[[Link], Flow[T]]) -> T:
+    def _call_sql[T](self, settings: Mapping[str, str] | None, work: Callable[[PooledConnection], Flow[T]]) -> T:
         return self._in_turn(self._pool.call(work, settings or {}, None), None)
 
     def execute(

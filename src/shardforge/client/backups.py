@@ -12,7 +12,7 @@ from msgspec import msgpack
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
-from shardforge.backup.place import StoredPlace
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.plan import CLUSTER_KEYS, Selection
 from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
@@ -126,4 +126,4 @@ class RemoteCluster:
 async def archive_at(destination: str | Path, key_file: str | Path | None, *, create: bool = False) -> Archive:
     """Open the backup archive in a directory or an object store."""
     key = None if key_file is None else Path(key_file)
-    return await Archive.open(StoredPlace(str(destination), create=create), key, create=create)
+    return await Archive.open(StoredDestination(str(destination), create=create), key, create=create)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from psycopg import sql
 
 from shardforge.client.flows import Flow
-from shardforge.client.pool import Link
+from shardforge.client.pool import PooledConnection
 from shardforge.client.statements import send
 from shardforge.encoding.kept import OWN
 from shardforge.errors import QueryError
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 NUMERIC_DIGITS_MAX: Final = 38
 MESSAGE_BYTES: Final = 128 * 1024
-Call = Callable[[Callable[[Link], Flow[Any]]], Any]
+Call = Callable[[Callable[[PooledConnection], Flow[Any]]], Any]
 """Runs a flow on a connection, and returns its result."""
 
 
@@ -93,7 +93,7 @@ def load(call: Call, table: str, frame: Any) -> int:
     return int(call(partial(_copy_in, command, data)))
 
 
-def _copy_out(command: str, parameters: Sequence[object], link: Link) -> Flow[bytearray]:
+def _copy_out(command: str, parameters: Sequence[object], link: PooledConnection) -> Flow[bytearray]:
     send(link, command, parameters)
     yield from link.answers()
     received = bytearray()
@@ -105,7 +105,7 @@ def _copy_out(command: str, parameters: Sequence[object], link: Link) -> Flow[by
     return received
 
 
-def _copy_in(command: str, data: pa.Table, link: Link) -> Flow[int | None]:
+def _copy_in(command: str, data: pa.Table, link: PooledConnection) -> Flow[int | None]:
     send(link, command)
     yield from link.answers()
     for piece in _stream_of(data):

@@ -51,7 +51,7 @@ _FIELDS.update(datatype="d", constraint="n")
 _COPYING: Final = (pq.ExecStatus.COPY_IN, pq.ExecStatus.COPY_OUT)
 
 
-class Link:
+class PooledConnection:
     """One connection, and the state of its current call."""
 
     def __init__(self, connection: PGconn, options: str) -> None:
@@ -156,10 +156,12 @@ class Pool:
         self.threads = threading.Semaphore(CALLS_MAX)
         """The synchronous client's concurrency limit. Recreated after a fork, where its holders no longer exist."""
         self._lock = threading.Lock()
-        self._idle: list[Link] = []
-        self._busy: set[Link] = set()
+        self._idle: list[PooledConnection] = []
+        self._busy: set[PooledConnection] = set()
 
-    def call[T](self, work: Callable[[Link], Flow[T]], settings: Mapping[str, str], deadline: float | None) -> Flow[T]:
+    def call[T](
+        self, work: Callable[[PooledConnection], Flow[T]], settings: Mapping[str, str], deadline: float | None
+    ) -> Flow[T]:
         """Run `work` in a session with these settings. Closing the connection rolls it back. Raises DatabaseError."""
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
         logins_left = LOGINS_MAX
@@ -187,7 +189,7 @@ class Pool:
             finally:
                 self._give_back(link, is_reusable)
 
-    def _get(self, options: str, deadline: float | None) -> Flow[Link]:
+    def _get(self, options: str, deadline: float | None) -> Flow[PooledConnection]:
         """Return an idle or new connection. At a connection limit, retry while this client has other calls running."""
         refusals = 0
         while True:
@@ -202,7 +204,7 @@ class Pool:
                 if seconds_until(deadline) == 0 or not (self._busy or self._last_used > began):
                     raise
 
-    def _take(self, options: str, deadline: float | None) -> Flow[Link | None]:
+    def _take(self, options: str, deadline: float | None) -> Flow[PooledConnection | None]:
         """Take the most recently used idle connection with these options, if it is still alive."""
         with self._lock:
             if self._is_closed:
@@ -220,7 +222,7 @@ class Pool:
                 link.connection.finish()
         return link if is_alive else None
 
-    def _give_back(self, link: Link, is_reusable: bool) -> None:
+    def _give_back(self, link: PooledConnection, is_reusable: bool) -> None:
         link.idle_since = self._last_used = perf_counter()
         with self._lock:
             self._busy.discard(link)
@@ -233,7 +235,7 @@ class Pool:
             if len(self._idle) > CALLS_MAX:
                 self._idle.pop(0).connection.finish()
 
-    def _open(self, options: str, deadline: float | None) -> Flow[Link]:
+    def _open(self, options: str, deadline: float | None) -> Flow[PooledConnection]:
         """Log in at the first available address. An unavailable address moves to the end of the list."""
         first_seconds = SILENCE_SECONDS if len(self._addresses) > 1 else LOGIN_SECONDS
         attempts = [(address, first_seconds) for address in self._addresses]
@@ -274,7 +276,7 @@ def _after_fork() -> None:
 os.register_at_fork(after_in_child=_after_fork)
 
 
-def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow[Link]:
+def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow[PooledConnection]:
     connection: PGconn = yield partial(pq.PGconn.connect_start, _conninfo(target, address, options))  # blocks on DNS
     state = pq.PollingStatus.FAILED if connection.status == pq.ConnStatus.BAD else pq.PollingStatus.WRITING
     try:
@@ -291,7 +293,7 @@ def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow
         connection.finish()
         raise
     connection.nonblocking = 1
-    return Link(connection, options)
+    return PooledConnection(connection, options)
 
 
 def _conninfo(target: Target, address: str, options: str) -> bytes:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from psycopg.pq.abc import PGresult
 
 from shardforge.client.flows import Flow, back_off
-from shardforge.client.pool import Link, Pool, encoded
+from shardforge.client.pool import Pool, PooledConnection, encoded
 from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED, OWN, TYPE_MARK
 from shardforge.errors import DatabaseError, QueryError, Reaction
 
@@ -57,7 +57,7 @@ class TransactionResult:
     notices: list[str]
 
 
-def send(link: Link, sql: str, parameters: Sequence[object] = ()) -> None:
+def send(link: PooledConnection, sql: str, parameters: Sequence[object] = ()) -> None:
     """Queue a statement, unnamed, since the node caches plans by text. Raises QueryError."""
     if len(parameters) > PARAMETERS_MAX:
         raise QueryError(f"a statement can have at most {PARAMETERS_MAX} parameters", "54000")
@@ -65,7 +65,7 @@ def send(link: Link, sql: str, parameters: Sequence[object] = ()) -> None:
     link.connection.send_query_params(encoded(sql), values, types, formats)
 
 
-def execute(sql: str, parameters: Sequence[object], link: Link) -> Flow[Result]:
+def execute(sql: str, parameters: Sequence[object], link: PooledConnection) -> Flow[Result]:
     """Run a statement in a transaction of its own."""
     send(link, sql, parameters)
     (answer,) = yield from link.answers()
@@ -108,7 +108,9 @@ def transaction(
         yield from back_off(attempt, PAUSE_SECONDS_MAX)
 
 
-def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, link: Link) -> Flow[TransactionResult]:
+def _attempt(
+    opening: list[str], statements: Sequence[Statement], retries: int, link: PooledConnection
+) -> Flow[TransactionResult]:
     """Run one attempt. COMMIT is a separate round trip, so a call that is abandoned earlier commits nothing."""
     link.connection.enter_pipeline_mode()
     for statement in (*opening, *statements):
@@ -130,7 +132,7 @@ def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, 
     return TransactionResult([] if repeats else results, repeats, retries, [text for _, text in link.notices])
 
 
-def _result(link: Link, answer: PGresult, notices: list[str]) -> Result:
+def _result(link: PooledConnection, answer: PGresult, notices: list[str]) -> Result:
     columns = tuple([_column(answer.fname(place), answer.ftype(place)) for place in range(answer.nfields)])
     tag = (answer.command_status or b"").decode()
     return Result(columns, link.values.rows(answer), tag, answer.command_tuples or 0, notices)

@@ -9,7 +9,7 @@ decisions.
     health               which replicas are corrupt, stopped or lagging
     placement            where the replicas of one shard belong
     rebalance, leaders   which replica moves and leader transfers balance the nodes
-    byhand               the moves that an operator requests
+    manual_moves         the moves that an operator requests
     plan                 combines the above for all shards into the actions of one round
     goal                 the next safe membership change of one shard
     size_limit           the size above which a shard is split

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from shardforge.cluster.splitpoint import Candidate, boundary, choose, near_middle
 from shardforge.scheduler.yielding import yield_point
-from shardforge.shard.leader.work_sample import Piece
+from shardforge.shard.leader.work_sample import SampledRequest
 
 # The costs are rough estimates, in units of one written key.
 _REQUEST: Final = 2.0
@@ -52,7 +52,7 @@ class Forecast(NamedTuple):
         return self.gain >= GAIN_MIN and (is_ordered or not self.has_headroom)
 
 
-def forecast(sample: Sequence[Piece], start: bytes, end: bytes, *, gathers_most: bool) -> Forecast:
+def forecast(sample: Sequence[SampledRequest], start: bytes, end: bytes, *, gathers_most: bool) -> Forecast:
     """Find the best cut inside (start, end). `gathers_most` means that the group commit interval is at its maximum."""
     keys = sorted([key for piece in sample for key in piece.keys])
     if len(keys) < KEYS_MIN:
@@ -71,7 +71,7 @@ def forecast(sample: Sequence[Piece], start: bytes, end: bytes, *, gathers_most:
 
 
 def cut_for_size(
-    sample: Sequence[Piece], candidates: Sequence[Candidate], total: int, start: bytes, end: bytes
+    sample: Sequence[SampledRequest], candidates: Sequence[Candidate], total: int, start: bytes, end: bytes
 ) -> bytes | None:
     """Choose the best cut for the load among those near the shard's midpoint by size. None if no cut exists."""
     near = near_middle(candidates, total, start, end)
@@ -81,7 +81,7 @@ def cut_for_size(
     return choose([one for one in best if one.is_between_tables] or best, total, start, end)
 
 
-def _best(sample: Sequence[Piece], candidates: Sequence[Candidate]) -> dict[Candidate, float]:
+def _best(sample: Sequence[SampledRequest], candidates: Sequence[Candidate]) -> dict[Candidate, float]:
     """Return the nearly best candidates with their gains. If there are many, try a sample plus table boundaries."""
     tried = [*_thinned(candidates), *_thinned([one for one in candidates if one.is_between_tables])]
     halves = [half for half in (sample[: len(sample) // 2], sample[len(sample) // 2 :]) if _work(half, b"")]
@@ -101,7 +101,7 @@ def _thinned(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
     return list({one.below * CUTS_MAX // candidates[-1].below: one for one in reversed(candidates)}.values())
 
 
-def _work(pieces: Iterable[Piece], at: bytes) -> float:
+def _work(pieces: Iterable[SampledRequest], at: bytes) -> float:
     """The work of the busier leader after a cut at `at`. An empty key gives the work of the whole shard."""
     left = right = 0.0
     for keys, weight, locked in pieces:

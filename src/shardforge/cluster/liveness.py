@@ -16,7 +16,7 @@ from typing import NamedTuple
 from shardforge.ids import NodeId
 
 
-class Sight(NamedTuple):
+class LivenessSnapshot(NamedTuple):
     """A snapshot of node liveness.
 
     `down` is a subset of `silent`. A node in none of the sets is in an unknown state.
@@ -64,10 +64,10 @@ class Liveness:
         """Record that peers report these nodes as running. They may be silent behind a cut link, but are not down."""
         self._heard_of_at.update(dict.fromkeys(nodes, now))
 
-    def sight(self, nodes: Iterable[NodeId], now: float) -> Sight:
+    def sight(self, nodes: Iterable[NodeId], now: float) -> LivenessSnapshot:
         """Classify these nodes as of `now`."""
         silences = {node: self.silence(node, now) for node in nodes}
-        return Sight(
+        return LivenessSnapshot(
             frozenset(node for node in silences if self._alive(node, now)),
             frozenset(node for node, seconds in silences.items() if seconds > self._silent_after),
             frozenset(node for node, seconds in silences.items() if self._down(node, seconds, now)),

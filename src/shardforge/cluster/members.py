@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, QueryError, StorageError
 from shardforge.ids import NodeId
@@ -212,7 +212,7 @@ def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collect
     return replace(member, state=DRAINING)
 
 
-def decommissioned(members: Sequence[Member], node: NodeId, factor: int, sight: Sight) -> Member:
+def decommissioned(members: Sequence[Member], node: NodeId, factor: int, sight: LivenessSnapshot) -> Member:
     """Return the row of a node that is permanently lost.
 
     Raises: QueryError 42704; ConsensusError 55006 unless the node is known to be silent, 55000 as in `drained`.

@@ -27,7 +27,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import ACTIVE, Member, machine_count, machines_ever, odd, present
 from shardforge.cluster.processes import RESERVING_PROCESSES
 from shardforge.cluster.usage import ProcessUse
@@ -77,7 +77,7 @@ def places(locality: str) -> tuple[str, ...]:
     return tuple(",".join(tags[: depth + 1]) for depth in range(len(tags)))
 
 
-class _Places(dict[NodeId, tuple[str, ...]]):
+class _FailureDomains(dict[NodeId, tuple[str, ...]]):
     """The failure domains of each node, padded to equal depth.
 
     Levels that a locality omits are unique to the machine.
@@ -100,7 +100,7 @@ class View:
     def __init__(
         self,
         members: Iterable[Member],
-        sight: Sight,
+        sight: LivenessSnapshot,
         factor: int,
         full: Collection[NodeId] = frozenset(),
         use: Mapping[NodeId, ProcessUse] | None = None,
@@ -149,7 +149,7 @@ class View:
         self.carriers = self.ready - self.reserved or self.ready
         """The nodes over which data shards are spread."""
         self.observers = frozenset(member.id for member in active if member.observer)
-        self.places = _Places(active)
+        self.places = _FailureDomains(active)
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
         most = min(META_VOTERS, len(self._firsts)) if machines_ever(members) >= META_VOTERS else factor

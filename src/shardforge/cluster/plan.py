@@ -58,7 +58,7 @@ class _Progress(NamedTuple):
         return _Progress(self.began_at, shard.copied_bytes, now, shard.leader) if is_further else self
 
 
-class History:
+class MoveTracker:
     """Tracks moves in progress and recently changed shards. All times are in seconds of one monotonic clock."""
 
     def __init__(self, rest_seconds: float = REST_SECONDS) -> None:
@@ -221,7 +221,7 @@ class Plan(NamedTuple):
 def plan_of(
     view: View,
     shards: Sequence[ShardState],
-    history: History,
+    history: MoveTracker,
     settings: Settings,
     now: float,
     *,
@@ -308,7 +308,7 @@ def _moves(
     shards: Sequence[ShardState],
     goals: Mapping[ShardId, Goal],
     held: Mapping[NodeId, int],
-    history: History,
+    history: MoveTracker,
     settings: Settings,
     room: int,
     now: float,

@@ -64,7 +64,7 @@ class Found(NamedTuple):
         return f"{shown(self.value)} in line {self.line}"
 
 
-class Kind:
+class ColumnInference:
     """Type inference for one column. Call `see` for every cell, then `settle`, then `read` to convert the cells."""
 
     def __init__(self, name: str, choices: Choices, target: Target | None, *, typed: bool, as_text: bool) -> None:

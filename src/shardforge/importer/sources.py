@@ -10,7 +10,7 @@ from shardforge.importer.choices import Choices, FileError, shown
 from shardforge.importer.columns import Column, Target, column_names
 from shardforge.importer.delimited import delimited_sheet
 from shardforge.importer.json_lines import JsonLines, is_json
-from shardforge.importer.kinds import Kind
+from shardforge.importer.kinds import ColumnInference
 from shardforge.importer.sheets import Table
 from shardforge.losses import Loss
 
@@ -50,7 +50,7 @@ class CellSource:
         kinds = []
         for name, written in zip(names, table.names, strict=True):
             as_text = name in choices.texts or written in choices.texts
-            kinds.append(Kind(name, choices, targets.get(name), typed=typed, as_text=as_text))
+            kinds.append(ColumnInference(name, choices, targets.get(name), typed=typed, as_text=as_text))
         self.size = 0
         for line, cells in table.rows():
             self.size += 1

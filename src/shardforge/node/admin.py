@@ -23,7 +23,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.boundaries import check_boundary
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.controller.splits import SPLIT_SECONDS
 from shardforge.node.lifecycle import Lifecycle
 from shardforge.node.reports import STATUS
@@ -32,7 +32,7 @@ from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Method
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.shard.host.quarantine import accept_loss
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor
@@ -127,10 +127,10 @@ class Operations:
     async def _on_jobs(self, _nothing: None) -> list[JobStatus]:
         return self._host.jobs.statuses()
 
-    async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
+    async def status_for_stranger(self, standing: TrustLevel, _body: bytes) -> bytes:
         """Return the status document for the command line. Only an operator sees row keys and backup locations."""
         status = await self.status()
-        return json.dumps(for_anybody(status) if standing is Standing.UNKNOWN else status).encode()
+        return json.dumps(for_anybody(status) if standing is TrustLevel.UNKNOWN else status).encode()
 
     async def locks(self) -> dict[str, Any]:
         """Report the holder and the waiters of each lock. Raises DatabaseError."""
@@ -348,7 +348,7 @@ def _unreported(shard: ShardDescriptor) -> ShardStatus:
     return ShardStatus(shard.id, shard.span, None, 0, 0, 0, ConfState(), {}, 0)
 
 
-def _sighted(shard: ShardSight, problems: Problems) -> ShardStatus:
+def _sighted(shard: ShardOverview, problems: Problems) -> ShardStatus:
     return ShardStatus(
         shard.descriptor.id,
         shard.descriptor.span,

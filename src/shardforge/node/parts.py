@@ -41,7 +41,7 @@ from shardforge.node.space import DiskWatch
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.server.sessions import Sessions
 from shardforge.shard.host.host import Host
 from shardforge.shard.oracle.corrected_clock import CorrectedClock
@@ -196,14 +196,14 @@ class Parts:
                 await self._sessions.await_roles(ROLES_SECONDS / 2)
 
     async def _guard_status(
-        self, _method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+        self, _method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> bytes:
         """Reject an unauthenticated caller, unless it could join anyway, or is on loopback before logins are
         possible.
         """
         sessions = self._sessions
         is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
-        if standing is not Standing.UNKNOWN or is_open:
+        if standing is not TrustLevel.UNKNOWN or is_open:
             return await work()
         with suppress(ConsensusError):
             await sessions.await_roles(ROLES_SECONDS / 2)
@@ -214,11 +214,11 @@ class Parts:
         raise NetworkError("the status of the cluster needs a login", "42501", hint=hint)
 
     def _audited(
-        self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+        self, method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
         """Run a command that was sent without a role, and record it in the audit log."""
         audit, details = self._sessions.audit, {"standing": standing.name.lower()}
-        if standing is Standing.UNKNOWN:
+        if standing is TrustLevel.UNKNOWN:
             return audit.refused_operation(method, Origin(*address), details, work)
         return audit.operation(method, Origin(*address), "", details, work)
 

@@ -21,7 +21,7 @@ from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import Method
 from shardforge.shard.host.host import MANY_REPLICAS
-from shardforge.shard.host.rest import LULL_SECONDS, Lull
+from shardforge.shard.host.idle import LULL_SECONDS, IdleSkipper
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
@@ -187,8 +187,10 @@ class Reporter:
         self.edition = 0
         """The `NodeReport.edition` of the last report."""
         self._editions = count(clock.wall_us())  # a restarted process must not reuse its earlier numbers
-        self._lull = Lull()
-        self._still_lull = Lull(longest_seconds=LULL_SECONDS / 3)  # shorter, as it is checked first and delays `_lull`
+        self._lull = IdleSkipper()
+        self._still_lull = IdleSkipper(
+            longest_seconds=LULL_SECONDS / 3
+        )  # shorter, as it is checked first and delays `_lull`
         self._data_shards: list[ShardReport] = []
 
     def report(self, address: str, version: str, locality: str) -> NodeReport:

@@ -26,7 +26,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.quarantine import refusal
-from shardforge.shard.leader.work_sample import Piece, WorkSample
+from shardforge.shard.leader.work_sample import SampledRequest, WorkSample
 from shardforge.shard.replica.merge_copy import MergeCopy, Page, sparing_cut_key
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
@@ -184,7 +184,7 @@ class ShardLeaders:
         predict = partial(forecast, sample, span.start, span.end, gathers_most=self._host.turns.gathers_most)
         return await run_preemptible(predict)
 
-    async def _sample(self, leader: Leader) -> list[Piece]:
+    async def _sample(self, leader: Leader) -> list[SampledRequest]:
         sample = leader.load.sample = leader.load.sample or WorkSample()
         try:
             await self._leaders.clock.sleep(SAMPLE_SECONDS)
@@ -199,7 +199,7 @@ class ShardLeaders:
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
             return await self._balance(self._led(shard), sample)
 
-    async def _balance(self, replica: Replica, sample: list[Piece]) -> Balance:
+    async def _balance(self, replica: Replica, sample: list[SampledRequest]) -> Balance:
         span = replica.descriptor.span
         start, end = mvcc.versions_of(span.start, span.end)
         await replica.flusher.flush()

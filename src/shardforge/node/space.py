@@ -14,7 +14,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.host.host import Host
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.space import Disk, Pressure, Space, logs_size
 
@@ -54,7 +54,7 @@ class DiskWatch:
         self._applied: dict[ShardId, int] = {}
         """Each replica's applied index when the log sizes were last summed."""
         self._looking = asyncio.Lock()
-        self._lull = Lull()
+        self._lull = IdleSkipper()
         self._tasks = Tasks()
 
     async def start(self) -> None:

@@ -25,7 +25,7 @@ from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.oracle.corrected_clock import CorrectedClock
 from shardforge.shard.services import ShardServices
 from shardforge.sql.assembly import FEATURES
@@ -90,7 +90,7 @@ class StaleReads:
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
-        self._lull = Lull(longest_seconds=UNCHANGED_SECONDS)
+        self._lull = IdleSkipper(longest_seconds=UNCHANGED_SECONDS)
         self._tasks = Tasks()
 
     def start(self) -> None:

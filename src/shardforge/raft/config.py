@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from shardforge.raft.log_storage import LogStorage
 from shardforge.raft.messages import APPLY_THREAD, NO_NODE
-from shardforge.raft.surroundings import Surroundings
+from shardforge.raft.peer_conditions import PeerConditions
 
 NO_LIMIT = 2**63 - 1
 
@@ -34,7 +34,7 @@ class Config:
     """The host's clock at startup. A restarted voter has forgotten its last promise, so it starts a new one here."""
     promised_until_us: int = 0
     """The end of any extended promise that the voter may have made before it restarted."""
-    surroundings: Surroundings = field(default_factory=Surroundings)
+    surroundings: PeerConditions = field(default_factory=PeerConditions)
     clock_drift: float = 0.05
     """The allowance for clock drift: the lease is shorter than the election timeout by this fraction."""
     async_storage_writes: bool = True

@@ -14,9 +14,9 @@ import enum
 
 from shardforge.raft import replication
 from shardforge.raft.messages import NO_NODE, Entry, Message, MessageKind
+from shardforge.raft.peer_conditions import FIRST_PROMISE_US
 from shardforge.raft.quorum import VoteResult
 from shardforge.raft.state import HURRY_TICKS, Raft, Role
-from shardforge.raft.surroundings import FIRST_PROMISE_US
 
 _FORCED = b"transfer"
 """The context of a vote request that overrides lease promises."""
@@ -64,7 +64,7 @@ def stand(raft: Raft) -> bool:
 
 def _abstains(raft: Raft) -> bool:
     patient = raft.leaderless_ticks < ABSTAINED_TIMEOUTS * raft.election_ticks
-    return raft.id in raft.surroundings.sick and patient and not raft.is_alone
+    return raft.id in raft.peer_conditions.sick and patient and not raft.is_alone
 
 
 def on_timeout_now(raft: Raft, _message: Message) -> None:

@@ -21,9 +21,9 @@ from shardforge.raft import confchange
 from shardforge.raft.config import Config
 from shardforge.raft.log import RaftLog
 from shardforge.raft.messages import NO_NODE, HardState, Message, MessageKind
+from shardforge.raft.peer_conditions import COUNTED_US_MAX
 from shardforge.raft.progress import Progress
 from shardforge.raft.readindex import ReadIndexQueue, ReadState
-from shardforge.raft.surroundings import COUNTED_US_MAX
 from shardforge.raft.tracker import Tracker
 
 _APPEND_RESPONSE = MessageKind.APPEND_RESPONSE

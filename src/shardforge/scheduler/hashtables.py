@@ -30,7 +30,7 @@ OWNERS: Final = bytes(int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOT
 """Maps each slot to its partition. Partition sizes vary by up to a factor of two, so they resize at different times."""
 
 
-class Divided[K, V](MutableMapping[K, V]):
+class PartitionedDict[K, V](MutableMapping[K, V]):
     """A mapping whose keys are hash-partitioned across many dictionaries."""
 
     __slots__ = ("parts",)
@@ -69,12 +69,12 @@ class Divided[K, V](MutableMapping[K, V]):
 
 def roomy[K, V](table: MutableMapping[K, V]) -> MutableMapping[K, V]:
     """Return a table to which a few thousand keys can be added quickly: this one, or a partitioned, reordered copy."""
-    return Divided(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
+    return PartitionedDict(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
 
 
 def table_for(count: int) -> MutableMapping[Any, Any]:
     """Return an empty table that is suitable for about `count` keys."""
-    return {} if count <= KEYS_MAX else Divided(())
+    return {} if count <= KEYS_MAX else PartitionedDict(())
 
 
 def distinct[K](keys: Collection[K]) -> list[K]:

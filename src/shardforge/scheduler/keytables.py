@@ -1,8 +1,8 @@
 """Provides a key-value table that never blocks the event loop for long and never yields. PURE.
 
 It is used for tables that sessions share or that a transaction fills. A small table is a single dictionary. Once that
-is full, further keys overflow into a partitioned `hashtables.Divided`. Unlike `hashtables.roomy`, it never moves keys
-and never yields, so a caller can rely on what it has just read.
+is full, further keys overflow into a partitioned `hashtables.PartitionedDict`. Unlike `hashtables.roomy`, it never
+moves keys and never yields, so a caller can rely on what it has just read.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, Final, final
 
 from shardforge import limits
-from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
+from shardforge.scheduler.hashtables import OWNERS, SLOTS, PartitionedDict
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 40_000, small=8)
 """The maximum number of keys in the first dictionary. CPython would resize it at 43,691."""
@@ -31,7 +31,7 @@ class KeyTable[V]:
 
     def __init__(self) -> None:
         self._first: dict[bytes, V] = {}
-        self._divided: Divided[bytes, V] | None = None
+        self._divided: PartitionedDict[bytes, V] | None = None
         self._parts: list[dict[bytes, V]] = _NO_PARTS
         """The partitions of `_divided`, cached here for faster access from compiled code."""
         self._further = 0
@@ -91,7 +91,7 @@ class KeyTable[V]:
             self._home(key)[key] = value
             return
         if self._divided is None:
-            divided: Divided[bytes, V] = Divided(())
+            divided: PartitionedDict[bytes, V] = PartitionedDict(())
             self._divided, self._parts = divided, divided.parts
         part = self._parts[_owner(key)]
         before = len(part)

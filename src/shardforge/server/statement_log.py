@@ -15,7 +15,7 @@ from shardforge.sql.routines.conditions import standard_states
 from shardforge.sql.session.commands.examples import example_of
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 from shardforge.telemetry.counters import Telemetry
 from shardforge.telemetry.spans import Span, Tracing
 from shardforge.telemetry.statement_metrics import Identity
@@ -73,8 +73,8 @@ class StatementLog:
         query_id, text = counted_as(counted.text, planned=counted.executable is not None)
         identity = Identity(settings.user_oid, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
-        way = ways.ORDINARY if counted.executable is None else counted.executable.way
-        tally.by_key = way in (ways.READ_BY_KEY, ways.ONE_ROW) and counted.kind != "insert"
+        way = execution_paths.ORDINARY if counted.executable is None else counted.executable.way
+        tally.by_key = way in (execution_paths.READ_BY_KEY, execution_paths.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
         if counted is prepared or planned.miss or tally.example is None:  # each run of an EXECUTE gets here
             example = example_of(session, counted)

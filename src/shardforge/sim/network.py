@@ -15,7 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, refused
 from shardforge.server.peer.endpoint import Endpoint, Traffic
 from shardforge.server.peer.incoming import unknown
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.shard.calls import messages
 from shardforge.shard.transport import wire
 from shardforge.sim.world import World
@@ -59,7 +59,7 @@ class _Call(NamedTuple):
     method: str
     body: bytes
     answer: asyncio.Future[bytes]
-    standing: Standing | None = None
+    standing: TrustLevel | None = None
     """What the asker has proved, if it calls by address."""
 
     @property
@@ -289,7 +289,7 @@ class SimNetwork(Endpoint):
             return False
         if not by_address and self._is_foreign(to) and not self._is_apart(to):
             is_proven = self._key.secret in to._key.accepted
-            to.note_foreign(self._address, self.cluster_id, Standing.PROVEN if is_proven else Standing.UNKNOWN)
+            to.note_foreign(self._address, self.cluster_id, TrustLevel.PROVEN if is_proven else TrustLevel.UNKNOWN)
         return not self._is_apart(to) if by_address else self._speaks_with(to)
 
     def _is_foreign(self, other: SimNetwork) -> bool:
@@ -331,7 +331,7 @@ class SimNetwork(Endpoint):
             raise NetworkError(f"{address} cannot be reached", "08006")
         if proves and not to._accepts(self):
             raise NetworkError(f"the cluster at {address} has another key", "28000")
-        standing = Standing.PROVEN if proves and (self.cluster_id or self._key.secret) else Standing.TRUSTED
+        standing = TrustLevel.PROVEN if proves and (self.cluster_id or self._key.secret) else TrustLevel.TRUSTED
         call = _Call(self, to.node, method, body, asyncio.get_running_loop().create_future(), standing)
         return await self._call(call, to, timeout)
 

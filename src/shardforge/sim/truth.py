@@ -16,7 +16,7 @@ from shardforge.sql.session.background.integrity import IntegrityCheck
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.txn.coordinator import Isolation
 
 POLL_SECONDS = 0.1
@@ -76,7 +76,7 @@ async def leftovers(instance: Instance) -> list[str]:
     while any(await stored_rows(coordinator, codec.DROPPED_PREFIX)):  # noqa: ASYNC110 - the controller tells nobody
         await asyncio.sleep(POLL_SECONDS)
     tables = [(table, table) for one in catalog.databases() for table in catalog.current(one.name).tables()]
-    keys = Keys(tables, Numbers({}))
+    keys = Keys(tables, OidMap({}))
     left = [key for key in await _stored_keys(instance) if keys.key(key) is None]
     return [f"{len(left)} rows of no table are left, such as {left[0].hex()}"] if left else []
 

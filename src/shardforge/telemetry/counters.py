@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from shardforge.telemetry.execution_paths import ALL, ORDINARY, PathCount
 from shardforge.telemetry.labels import OTHER, admitted
 from shardforge.telemetry.statement_tallies import StatementTable
 from shardforge.telemetry.usage import DatabaseCounts
-from shardforge.telemetry.ways import ALL, ORDINARY, WayCount
 
 COMPILED: Final = not __file__.endswith(".py")
 """Whether the hot modules, including this one, run as C extensions (`hatch_build.py`)."""
@@ -126,7 +126,7 @@ class Telemetry:
     plans_made_for: dict[str, int] = field(default_factory=dict)
     planning_seconds_for: dict[str, float] = field(default_factory=dict)
     """Plan cache misses and their planning time, by reason."""
-    ways: dict[str, WayCount] = field(default_factory=lambda: {way: WayCount() for way in ALL})
+    ways: dict[str, PathCount] = field(default_factory=lambda: {way: PathCount() for way in ALL})
     columnar_queries_total: int = 0
     bulk_jobs: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Bulk jobs, by kind and execution path."""

@@ -68,7 +68,7 @@ class Work(NamedTuple):
         )
 
 
-class Counted(NamedTuple):
+class StatementStats(NamedTuple):
     """The statement metrics of one process, or of all processes."""
 
     statements: list[StatementMetrics]

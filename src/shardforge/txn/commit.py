@@ -39,7 +39,7 @@ from shardforge.shard.calls.replies import tell
 from shardforge.shard.calls.stored import Describe
 from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.client.client import ShardClient, call_all
-from shardforge.shard.client.door import LocalDecision
+from shardforge.shard.client.local_access import LocalDecision
 from shardforge.shard.leader.local import VERDICT_SECONDS, lost_locks
 from shardforge.shard.state.weights import DENSE, LARGE, are_small, fits_one_command
 from shardforge.txn.attempt import Attempt, is_large

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.ids import Timestamp
 from shardforge.shard.calls.locks import Wish
 from shardforge.shard.client.client import Shard
-from shardforge.shard.client.door import Door
+from shardforge.shard.client.local_access import LocalAccess
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.locking import conflicting_row, holds, lock_in_turn, set_back, try_lock_row, weaken
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
@@ -47,7 +47,7 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
         shards.setdefault(shard_of(key), []).append(key)
-    places: list[tuple[Door, list[bytes]]] = []
+    places: list[tuple[LocalAccess, list[bytes]]] = []
     for shard, wanted in shards.items():
         if shard.local is None:
             return False

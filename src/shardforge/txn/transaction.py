@@ -107,7 +107,7 @@ class Transaction(Reader):
         self.written_since_ddl: frozenset[int] = _NO_IDS
         """The published or withdrawn tables that it has written since its last DDL statement."""
         self.publishing_history: object = None
-        """What `sql.ddl.replication.earlier_changes` has recorded about its earlier writes."""
+        """What `sql.ddl.replication.publication_history` has recorded about its earlier writes."""
         self.journaled: frozenset[int] = _NO_IDS
         """The table storages that it has rewritten or published.
 

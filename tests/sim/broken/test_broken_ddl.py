@@ -9,9 +9,9 @@ import pytest
 from shardforge.rpc.peers import PeerGroup
 from shardforge.rpc.processes import ProcessCalls
 from shardforge.shard.calls.controller import Allocate, Renew
-from shardforge.sql.catalog.sharing import journal, notes
-from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST, Notes
+from shardforge.sql.catalog.sharing import journal, remote_locks
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
+from shardforge.sql.catalog.sharing.remote_locks import RELEASE, REQUEST, RemoteLocks
 from shardforge.sql.catalog.sharing.strong_locks import StrongLocks
 from shardforge.sql.catalog.store import CatalogStore
 from tests.sim.mutation import mutated
@@ -138,7 +138,7 @@ MUTANTS = {
     ),
     "DDL unlocks before it publishes": (
         a_writer_behind_ddl_has_the_new_definition,
-        (Notes._on_release, "await self._reach(standing.position)", "pass"),
+        (RemoteLocks._on_release, "await self._reach(standing.position)", "pass"),
     ),
     "notes of the dead go before the catalog is read": (
         a_process_dies_between_its_commit_and_the_announcement,
@@ -146,7 +146,7 @@ MUTANTS = {
     ),
     "old table locks come back": (
         a_request_comes_after_its_transaction,
-        (notes._Sender.note_for, "if self.has_ended(holder.serial):", "if False:"),
+        (remote_locks._Sender.note_for, "if self.has_ended(holder.serial):", "if False:"),
     ),
     "old definitions replace new ones": (
         an_entry_is_read_slowly_while_later_ones_are_installed,
@@ -154,7 +154,7 @@ MUTANTS = {
     ),
     "newcomers do not ask for locks": (
         a_process_joins_while_a_table_is_locked,
-        (Notes.learn, "(await self._peers.ask(IN_FORCE, None))", "{}"),
+        (RemoteLocks.learn, "(await self._peers.ask(IN_FORCE, None))", "{}"),
     ),
     "DDL overlooks newcomers": (
         a_process_joins_when_all_others_have_just_granted_a_lock,

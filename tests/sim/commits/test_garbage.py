@@ -13,7 +13,7 @@ from shardforge.shard.leader.dirt_watch import DirtWatch
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.sweep import Sweep
 from shardforge.shard.replica.compaction import Compactor
-from shardforge.shard.state import dirt
+from shardforge.shard.state import dirty_prefixes
 from shardforge.shard.state.command import Outcome
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteMemory
@@ -156,7 +156,7 @@ def looked(monkeypatch) -> list[int]:
         return found
 
     monkeypatch.setattr(mvcc, "garbage", counted)
-    monkeypatch.setattr(dirt, "PREFIXES_MAX", 32)
+    monkeypatch.setattr(dirty_prefixes, "PREFIXES_MAX", 32)
     return counts
 
 
@@ -208,7 +208,7 @@ def test_a_sweep_after_a_large_transaction_reads_no_other_table_and_leaves_the_s
         await client.run("UPDATE t SET n = 1")
         await asyncio.sleep(2 * RETENTION)
         assert (versions(cluster), sum(looked)) == (ROWS + 1000, 2 * ROWS)
-        assert dirt.dirt_of(cluster[1].host.find(1).machine.engine).prefixes() == []
+        assert dirty_prefixes.dirt_of(cluster[1].host.find(1).machine.engine).prefixes() == []
 
     play(scene, row_locks=20)
 

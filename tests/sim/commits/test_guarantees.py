@@ -14,7 +14,7 @@ import pytest
 from shardforge.backup.schedule.series import spans_of
 from shardforge.config import Config
 from shardforge.sim.workloads.moments import as_time
-from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
+from shardforge.sim.workloads.scheduled import DESTINATION, FlakyDestination
 from tests.asynchronous import given_by
 from tests.sim import scenes
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -117,7 +117,7 @@ async def test_a_nearly_full_disk_keeps_them_for_five_seconds(cluster: Cluster) 
 @pytest.mark.parametrize(("minutes", "spans"), [(89, 1), (100, 2)])
 @given_by(play, nodes=1)
 async def test_an_outage_leaves_a_gap_after_an_hour_and_three_intervals(cluster, *, minutes, spans) -> None:
-    place = FlakyPlace(cluster.world.places, cluster.world.random)
+    place = FlakyDestination(cluster.world.places, cluster.world.random)
 
     async def backed_up() -> float:
         last = cluster[1].lifecycle.backup_status().get("last_backup")

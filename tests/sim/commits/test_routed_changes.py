@@ -15,8 +15,8 @@ from shardforge.server.pgwire.extended import Extended
 from shardforge.shard.calls.controller import Renew
 from shardforge.shard.calls.locks import LockRow
 from shardforge.shard.calls.lone_changes import ChangeRow, FindReceipt
-from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
+from shardforge.sql.catalog.sharing.remote_locks import RELEASE
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.fastpath.row_stores import AtLeader
 from shardforge.sql.parse import parse

@@ -26,8 +26,8 @@ from shardforge.cluster.status import for_anybody
 from shardforge.config.live import ClusterRole, altered
 from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
-from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
-from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
+from shardforge.sim.workloads.backups import MemoryDestination, on_this_thread
+from shardforge.sim.workloads.scheduled import DESTINATION, FlakyDestination
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.feeds.protected_timestamps import lock_protected
@@ -46,7 +46,7 @@ class Stage:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.place = FlakyPlace(cluster.world.places, cluster.world.random)
+        self.place = FlakyDestination(cluster.world.places, cluster.world.random)
         self.archive = self.place.steady_archive()
 
     async def run(self, *statements: str) -> None:
@@ -414,7 +414,7 @@ async def test_another_place_at_the_destination_is_refused_until_that_is_set_aga
     await s.schedule("1s")
     await s.next_backup()
     await s.place.delete([HEADER])
-    local = MemoryPlace()
+    local = MemoryDestination()
     await local.put(HEADER, msgspec.json.encode(header := Header(FORMAT, "local")))
     s.cluster.world.places[DESTINATION] = lambda: asyncio.sleep(
         0, Archive(local, header, Codec(), on_this_thread, lambda: "0")

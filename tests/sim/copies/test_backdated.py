@@ -16,7 +16,7 @@ from shardforge.sim import cluster
 from shardforge.sim.clients import rows_of
 from shardforge.sim.network import RAFT
 from shardforge.sql.bulk import choice
-from shardforge.txn.bulk.ingest import Moment, moment
+from shardforge.txn.bulk.ingest import IngestTimestamp, moment
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, SNAPSHOT, Stage, play
 from tests.sim.mutation import mutated
 
@@ -107,7 +107,7 @@ SCENES = {
     "a rewrite": (after_ddl(5, "BEGIN", REWRITE), NO_TIMESTAMP_FOLLOWS),
     "an index at REPEATABLE READ": (after_ddl(5, SNAPSHOT, INDEX), NO_TIMESTAMP_FOLLOWS),
     "a rewrite at SERIALIZABLE": (after_ddl(2, "BEGIN ISOLATION LEVEL SERIALIZABLE", REWRITE), NO_TIMESTAMP_FOLLOWS),
-    "the cache": (a_late_row_stays_below_an_update, (Moment.write, "backdated=True", "backdated=False")),
+    "the cache": (a_late_row_stays_below_an_update, (IngestTimestamp.write, "backdated=True", "backdated=False")),
     "the garbage collection": (a_late_row_stays_below_a_deletion, (moment, "coordinator.oracle.last", "1 << 62")),
 }
 

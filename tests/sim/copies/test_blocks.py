@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
+from shardforge.sql.catalog.sharing.remote_locks import RELEASE
 from shardforge.sql.session.transaction.admission import try_admit
 from shardforge.txn.transaction import Transaction
 from tests.asynchronous import given_by

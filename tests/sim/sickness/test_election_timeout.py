@@ -13,8 +13,8 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.raft import election
+from shardforge.raft.peer_conditions import PeerConditions
 from shardforge.raft.state import Raft, Role
-from shardforge.raft.surroundings import Surroundings
 from shardforge.shard.log.consensus import Timing
 from shardforge.shard.replica.sleep import Sleep
 from shardforge.sim.upgrade import PreviousAgent
@@ -148,8 +148,8 @@ MISTAKES = {
     followers_have_shorter_timeouts: (Raft.take_promise, "promised_us or usual_us", "usual_us"),
     sleeping_followers_have_shorter_timeouts: (Sleep.extend_lease, "link.promised_us", "0"),
     a_new_group_has_shorter_timeouts: (election.inherit, "FIRST_PROMISE_US", "10**9"),
-    the_leader_is_not_upgraded_yet: (Surroundings.upgrade_margin_us, "self._rest_of_timeout_us", "0"),
-    followers_restart_with_shorter_timeouts: (Surroundings.assume_promise, " + LONGER_US_MAX", ""),
+    the_leader_is_not_upgraded_yet: (PeerConditions.upgrade_margin_us, "self._rest_of_timeout_us", "0"),
+    followers_restart_with_shorter_timeouts: (PeerConditions.assume_promise, " + LONGER_US_MAX", ""),
 }
 
 

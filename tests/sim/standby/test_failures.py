@@ -11,7 +11,7 @@ import pytest
 from shardforge.backup import state
 from shardforge.backup.archive import Archive
 from shardforge.backup.merging import merge, remove_superseded
-from shardforge.backup.standby import applying, offer, status, troubles
+from shardforge.backup.standby import applying, failures, offer, status
 from shardforge.backup.standby.record import ask_promotion, read_record
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
@@ -77,7 +77,7 @@ async def test_a_file_that_was_mended_is_read_again(pair: Pair) -> None:
     with patch.object(pair.archive.place, "part", side_effect=StorageError("archived", "42501")):
         backup = await pair.back_up()
         await pair.until(lambda record: "cannot be applied: archived" in record.error)
-    await asyncio.sleep(troubles.DAMAGE_SECONDS)
+    await asyncio.sleep(failures.DAMAGE_SECONDS)
     await pair.until(lambda record: record.applied == backup.until and not record.error)
 
 
@@ -244,12 +244,12 @@ async def test_two_failed_reads_amid_long_steps_cost_a_promotion_no_backup(pair:
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
     await pair.follow(delay_seconds=3600)
     await pair.run("DELETE FROM t")
-    backup, part, failures = await pair.back_up(), pair.archive.place.part, 2
+    backup, part, refusals = await pair.back_up(), pair.archive.place.part, 2
 
     async def failing(*arguments: Any) -> bytes:
-        nonlocal failures
-        if failures:
-            failures -= 1
+        nonlocal refusals
+        if refusals:
+            refusals -= 1
             await asyncio.sleep(4.5)
             raise StorageError("slow down")
         return await part(*arguments)

@@ -21,7 +21,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.sim.cluster import end_all
 from shardforge.sim.run import play
-from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
+from shardforge.sim.workloads.scheduled import DESTINATION, FlakyDestination
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SCENE_SECONDS_MAX, Cluster, until
 
@@ -91,7 +91,7 @@ class Regions:
 
     def __init__(self, seed: int, nodes: int) -> None:
         self.a, self.b = Region("a", seed, nodes), Region("b", seed + 1000, nodes)
-        self.place = FlakyPlace(self.a.world.places, self.a.world.random)
+        self.place = FlakyDestination(self.a.world.places, self.a.world.random)
         self.b.world.places.update(self.a.world.places)
         self.sold: set[int] = set()
         self._numbers = count()

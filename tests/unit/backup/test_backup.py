@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.backup import creation, levels, recovery
 from shardforge.backup.archive import Archive, chain, moments
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
@@ -77,7 +77,7 @@ node = node_with(hashed(2))
 @async_fixture
 async def archive(node: Node, tmp_path: Path) -> Archive:
     await script(session_of(node), SCHEMA)
-    return await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    return await Archive.open(StoredDestination(str(tmp_path), create=True), create=True)
 
 
 async def check(session: Session, people: int = 500) -> None:

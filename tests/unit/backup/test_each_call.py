@@ -12,13 +12,13 @@ import pytest
 from shardforge.backup import creation, merging, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import renewed
-from shardforge.backup.place import NoPlaceError, Place
+from shardforge.backup.destination import Destination, NoDestinationError
 from shardforge.backup.process import Process
 from shardforge.backup.state import State
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
-from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
+from shardforge.sim.workloads.backups import MemoryDestination, on_this_thread
 from tests.faulty_place import Fault, FaultyPlace
 from tests.sim.mutation import mutated
 from tests.unit.backup.test_merging import rows_in, small
@@ -37,7 +37,7 @@ class Site(Ticking, Paged):
 
     def __init__(self, keys: bytes = OLD) -> None:
         super().__init__()
-        self.place, self.keys = MemoryPlace(), keys
+        self.place, self.keys = MemoryDestination(), keys
         self.promised: list[Backup] = []
         self.kept_from = 0
 
@@ -47,7 +47,7 @@ class Site(Ticking, Paged):
         old, new = (ProtectedTimestamp(at, 0, versions=versions) for at in (self.kept.get(name, timestamp), timestamp))
         self.kept[name] = renewed(name, since, old, new).timestamp
 
-    async def open(self, place: Place | None = None, host: str = "here", *, create: bool = True) -> Archive:
+    async def open(self, place: Destination | None = None, host: str = "here", *, create: bool = True) -> Archive:
         archive = await Archive.open(place or self.place, self.keys, create=create)
         archive.run, archive.process = on_this_thread, Process(host, 1, lambda: self.now)
         return archive
@@ -79,7 +79,7 @@ class Site(Ticking, Paged):
         """Each promised moment is listed, and each listed one has the right rows."""
         try:
             archive = await self.open(create=False)
-        except NoPlaceError:
+        except NoDestinationError:
             assert not self.promised
             return []
         usable = await archive.backups()

@@ -16,9 +16,9 @@ import pytest
 
 from shardforge.backup import creation, holds, recovery, upkeep
 from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.layout import HEADER
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError, StorageError
@@ -39,10 +39,10 @@ class Site:
         self.session = session_of(node)
         self.folder = folder
 
-    async def archive(self, place: type[StoredPlace] = StoredPlace) -> Archive:
+    async def archive(self, place: type[StoredDestination] = StoredDestination) -> Archive:
         return await Archive.open(place(str(self.folder), create=True), create=True)
 
-    async def back_up(self, place: type[StoredPlace] = StoredPlace, *, full: bool = False) -> Backup:
+    async def back_up(self, place: type[StoredDestination] = StoredDestination, *, full: bool = False) -> Backup:
         await run(self.session, "UPDATE counter SET n = n + 1")
         return await creation.create(self.cluster, await self.archive(place), full=full)
 
@@ -86,7 +86,7 @@ async def test_a_damaged_manifest_costs_only_the_backups_that_need_it(site):
     assert await upkeep.prune(await site.archive(), fourth.until) == [third.id, second.id, first.id]
 
 
-class CutOff(StoredPlace):
+class CutOff(StoredDestination):
     """Fails before a backup's manifest is written."""
 
     async def put(self, name: str, data: bytes) -> None:
@@ -108,7 +108,7 @@ async def test_an_interrupted_backup_that_is_damaged_begins_anew(site):
 
 
 async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(site):
-    class Full(StoredPlace):
+    class Full(StoredDestination):
         async def put(self, name: str, data: bytes) -> None:
             if name.endswith(".sfb"):
                 raise StorageError("the place is full")
@@ -125,7 +125,7 @@ async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(si
 async def test_a_backup_that_ends_while_another_begins_stays(site):
     first = await site.back_up()
 
-    class Late(StoredPlace):
+    class Late(StoredDestination):
         """Its listings of the whole place are from before the other backup was finished."""
 
         listed = False
@@ -142,7 +142,7 @@ async def test_a_backup_that_ends_while_another_begins_stays(site):
 
 
 async def test_backups_need_no_right_to_delete(site):
-    class Locked(StoredPlace):
+    class Locked(StoredDestination):
         async def delete(self, names: Iterable[str]) -> None:
             raise StorageError("access denied", "42501")
 
@@ -161,7 +161,7 @@ async def test_old_versions_are_kept_while_a_file_is_on_its_way(site):
         await keep(*arguments, **options)
         renewed.set()
 
-    class Slow(StoredPlace):
+    class Slow(StoredDestination):
         async def put(self, name: str, data: bytes) -> None:
             if name.endswith(".sfb"):
                 renewed.clear()
@@ -183,7 +183,7 @@ async def test_only_the_owner_reads_backups(site):
 async def test_two_first_backups_agree_on_one_header(tmp_path: Path) -> None:
     both_have_looked = asyncio.Barrier(2)
 
-    class Racing(StoredPlace):
+    class Racing(StoredDestination):
         async def put_new(self, name: str, data: bytes) -> None:
             await both_have_looked.wait()
             await super().put_new(name, data)
@@ -191,14 +191,14 @@ async def test_two_first_backups_agree_on_one_header(tmp_path: Path) -> None:
     one, other = await asyncio.gather(*(Archive.open(Racing(str(tmp_path)), KEY, create=True) for _ in range(2)))
     assert one.header == other.header
     (tmp_path / HEADER).unlink()
-    await Archive.open(StoredPlace(str(tmp_path)), KEY, create=True)
+    await Archive.open(StoredDestination(str(tmp_path)), KEY, create=True)
     with pytest.raises(StorageError, match="initialized the destination first"):
         await one.keep_header()
 
 
 @pytest.mark.parametrize("made_with", [KEY, KEY.strip()])
 async def test_the_line_end_of_a_key_file_does_not_matter(tmp_path: Path, made_with: bytes) -> None:
-    place = StoredPlace(str(tmp_path))
+    place = StoredDestination(str(tmp_path))
     sealed = (await Archive.open(place, made_with, create=True)).codec.seal(b"rows", "here")
     for end in (b"", b"\n", b"\r\n", b"\n\n"):
         assert (await Archive.open(place, KEY.strip() + end)).codec.open(sealed, "here") == b"rows"

@@ -14,8 +14,8 @@ import pytest
 
 from shardforge.backup import creation, header, upkeep
 from shardforge.backup.archive import Archive, chain
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.schedule import series
 from shardforge.backup.schedule.rules import Terms
 from shardforge.backup.standby.record import read_record
@@ -198,7 +198,7 @@ async def test_a_standby_names_a_missing_key_and_goes_on_when_its_file_has_it(tm
 
         async def back_up(keys: bytes, statement: str):
             await run(writer, statement)
-            archive = await Archive.open(StoredPlace(place, create=True), keys, create=True)
+            archive = await Archive.open(StoredDestination(place, create=True), keys, create=True)
             return await creation.create(LocalCluster(primary.instance), archive, keep_seconds=600)
 
         first = await back_up(OLD, "CREATE TABLE t AS SELECT 1 AS n")

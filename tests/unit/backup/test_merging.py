@@ -18,16 +18,16 @@ from shardforge.backup import creation, levels, merging, upkeep
 from shardforge.backup.archive import Archive, Backup, chain, id_of, moments
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import Held, Page
+from shardforge.backup.destination import Destination, StoredDestination
 from shardforge.backup.header import FORMAT, Header
 from shardforge.backup.layout import HEADER
-from shardforge.backup.place import Place, StoredPlace
 from shardforge.backup.schedule.rules import Terms
 from shardforge.backup.schedule.series import Series
 from shardforge.backup.state import State
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.sim.workloads.backups import MemoryPlace
+from shardforge.sim.workloads.backups import MemoryDestination
 from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.storage import mvcc
 from shardforge.txn.feeds.history import Wanted
@@ -90,7 +90,7 @@ class CrashError(Exception):
     """The process is gone, and tidies nothing up."""
 
 
-class Counted(MemoryPlace):
+class Counted(MemoryDestination):
     """Counts requests and listed names, and lets something happen before each change."""
 
     def __init__(self) -> None:
@@ -130,7 +130,7 @@ async def _here(call):
     return call()
 
 
-def opened(place: Place) -> Archive:
+def opened(place: Destination) -> Archive:
     return Archive(place, Header(FORMAT, "place"), Codec(), _here, lambda: str(next(_tokens)))
 
 
@@ -261,7 +261,7 @@ async def test_a_chain_ends_when_its_changes_outweigh_its_full_backup(monkeypatc
     assert [backup.full for backup in made] == [True, False, False, True]
 
 
-async def unmerged(place: Place, backups: int = 7) -> tuple[History, Archive, list[Backup]]:
+async def unmerged(place: Destination, backups: int = 7) -> tuple[History, Archive, list[Backup]]:
     history, archive = History(), opened(place)
     return history, archive, [await history.back_up(archive, changes=20) for _ in range(backups)]
 
@@ -338,10 +338,10 @@ async def test_a_damaged_backup_stays_as_it_is_and_the_others_are_merged() -> No
 
 @pytest.mark.usefixtures("small")
 async def test_an_encrypted_folder_is_merged_and_pruned_without_a_trace(tmp_path: Path) -> None:
-    history, archive = History(), await Archive.open(StoredPlace(str(tmp_path)), b"k" * 32, create=True)
+    history, archive = History(), await Archive.open(StoredDestination(str(tmp_path)), b"k" * 32, create=True)
     made = [await history.back_up(archive) for _ in range(4)]
     [merged] = await merging.merge(archive)
-    again = await Archive.open(StoredPlace(str(tmp_path)), b"k" * 32)
+    again = await Archive.open(StoredDestination(str(tmp_path)), b"k" * 32)
     assert await rows_in(await State.find(again, made[2].until)) == history.rows_at(made[2].until)
     full = await history.back_up(archive, full=True)
     assert await upkeep.prune(archive, full.time_us) == [merged.id, made[0].id]

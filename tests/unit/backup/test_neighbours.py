@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from shardforge.backup import creation, upkeep
 from shardforge.backup.archive import Archive, chain
 from shardforge.backup.cluster import Held
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.ownership import Claim, owner_of
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.process import Process
 from shardforge.backup.schedule.rules import Terms
 from shardforge.backup.state import State
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("small")
 
 @pytest.mark.parametrize("is_folder", [False, True])
 async def test_merges_and_pruning_leave_foreign_objects_alone(tmp_path: Path, is_folder: bool) -> None:
-    history, archive, made = await unmerged(place := StoredPlace(str(tmp_path)) if is_folder else Counted(), 4)
+    history, archive, made = await unmerged(place := StoredDestination(str(tmp_path)) if is_folder else Counted(), 4)
     first, part = made[0].id, made[1].id
     foreign = [
         *(f"{folder}/manifest" for folder in ("2024", f"2025-kept/{first}", f"{first}.kept", f"{first}/kept/{first}")),
@@ -46,8 +46,8 @@ async def test_merges_and_pruning_leave_foreign_objects_alone(tmp_path: Path, is
 
 async def test_of_a_backup_that_is_linked_into_the_place_only_the_link_is_removed(tmp_path: Path) -> None:
     place, aside = tmp_path / "place", tmp_path / "aside"
-    history, archive, made = await unmerged(StoredPlace(str(place), create=True), 4)
-    kept = StoredPlace(str(aside), create=True)
+    history, archive, made = await unmerged(StoredDestination(str(place), create=True), 4)
+    kept = StoredDestination(str(aside), create=True)
     for backup in made:
         (place / backup.id).symlink_to((place / backup.id).rename(aside / backup.id))
     before = await kept.names()
@@ -93,7 +93,7 @@ async def test_folders_that_may_not_be_read_stop_no_backup(tmp_path: Path) -> No
         (tmp_path / name).mkdir()
         shutil.copy(__file__, tmp_path / name)
     with patch.object(os, "scandir", guarded):
-        history, archive = Ticking(), await Archive.open(StoredPlace(str(tmp_path)), create=True)
+        history, archive = Ticking(), await Archive.open(StoredDestination(str(tmp_path)), create=True)
         first, second = [await history.back_up(archive) for _ in range(2)]
         closed.add(second.id)
         assert (await history.back_up(archive)).base == first.id
@@ -103,7 +103,7 @@ async def test_folders_that_may_not_be_read_stop_no_backup(tmp_path: Path) -> No
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 async def test_the_backups_of_root_belong_to_the_user_of_the_place(tmp_path: Path) -> None:
     os.chown(tmp_path, 4711, 4711)
-    await unmerged(StoredPlace(str(tmp_path)), 1)
+    await unmerged(StoredDestination(str(tmp_path)), 1)
     paths = [Path(folder, name) for folder, folders, files in os.walk(tmp_path) for name in folders + files]
     assert {path.stat().st_uid for path in paths} == {4711}
 

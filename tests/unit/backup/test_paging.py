@@ -24,12 +24,12 @@ from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.sst import long_scans, reader
-from shardforge.txn.feeds.history import Place
+from shardforge.txn.feeds.history import HistoryCursor
 
 MEMORY = SharedMemory(8 << 20, 8 << 20)
 pytestmark = pytest.mark.interpreted
 
-END = Place(b"z")
+END = HistoryCursor(b"z")
 
 
 def key_of(number: int) -> bytes:
@@ -37,7 +37,7 @@ def key_of(number: int) -> bytes:
 
 
 def pages(path: Path, wanted: tuple[int, int, int], size: int, cursor: bytes = b"k") -> Iterator[tuple[list, bytes]]:
-    place = Place.of(cursor)
+    place = HistoryCursor.of(cursor)
     span, decided = (place.engine_key, END.engine_key), place.dealt_with(wanted[1])
     with closing(paging.Paging(PagesRequest(str(path), *span, END.cursor, place.key, decided, *wanted, size))) as job:
         while cursor != END.cursor:
@@ -131,7 +131,7 @@ def test_a_file_that_was_read_in_part_is_not_passed_over(tmp_path: Path) -> None
         pairs = [mvcc.put_version(key_of(1), 20, b"new"), mvcc.put_version(key_of(2), 10, b"old")]
         engine.write([(b"a", b""), *pairs])
         engine.checkpoint(tmp_path / "copy")
-    assert all_of(tmp_path / "copy", (0, 20, 20), cursor=Place(key_of(2)).cursor) == pairs[1:]
+    assert all_of(tmp_path / "copy", (0, 20, 20), cursor=HistoryCursor(key_of(2)).cursor) == pairs[1:]
     assert all_of(tmp_path / "copy", (10, 20, 20)) == pairs[:1]
 
 

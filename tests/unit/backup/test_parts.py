@@ -10,11 +10,11 @@ import pytest
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.creation import create
+from shardforge.backup.dependencies import Dependencies
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
-from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sim.workloads.backups import memory_archive
@@ -252,7 +252,7 @@ async def test_a_function_that_is_dropped_during_a_restore_comes_back_with_the_n
 
 async def test_a_plan_that_links_a_copy_to_a_living_table_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     async with backed_up(VISITS) as site:
-        monkeypatch.setattr(Surroundings, "has", lambda *_: True)
+        monkeypatch.setattr(Dependencies, "has", lambda *_: True)
         with pytest.raises(DatabaseError) as caught:
             await site.restore("late", "copy")
         assert caught.value.sqlstate == "0A000"

@@ -16,9 +16,9 @@ import pytest
 from shardforge.backup import creation, decisions, levels, merging, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import Held, Page
+from shardforge.backup.destination import NoDestinationError, StoredDestination
 from shardforge.backup.layout import HEADER
 from shardforge.backup.listing import Listing, Scope
-from shardforge.backup.place import NoPlaceError, StoredPlace
 from shardforge.backup.schedule import chores, rules
 from shardforge.backup.schedule.job import open_stored
 from shardforge.backup.schedule.series import Series
@@ -210,7 +210,7 @@ async def test_a_late_file_of_an_earlier_attempt_costs_no_row(monkeypatch: pytes
 
 
 async def test_a_folder_is_listed_from_a_backup_on_and_whole_when_that_is_gone(tmp_path: Path) -> None:
-    history, archive, made = await unmerged(place := StoredPlace(str(tmp_path)), 3)
+    history, archive, made = await unmerged(place := StoredDestination(str(tmp_path)), 3)
     listed = {name.partition("/")[0] for name in await place.names(start=made[1].id)}
     assert listed == {made[1].id, made[2].id, "cluster-000001", HEADER}
     reader = opened(place)
@@ -233,9 +233,9 @@ async def test_a_slow_listing_does_not_undo_a_later_one() -> None:
 
 async def test_only_a_destination_that_has_never_answered_is_made(tmp_path: Path) -> None:
     for folder in (tmp_path, tmp_path / "unmounted"):
-        with pytest.raises(NoPlaceError):
+        with pytest.raises(NoDestinationError):
             await open_stored(str(folder), "", create=False)
-    assert await StoredPlace(str(tmp_path)).get(HEADER) is None
+    assert await StoredDestination(str(tmp_path)).get(HEADER) is None
     assert not (tmp_path / "unmounted").exists()
 
 

@@ -16,9 +16,9 @@ import pytest
 from shardforge.backup import creation, levels, process, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import backups_in, newest_protection
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.ownership import ForeignPlaceError
-from shardforge.backup.place import StoredPlace
+from shardforge.backup.ownership import ForeignDestinationError
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.errors import StorageError
@@ -32,7 +32,7 @@ RUN = {"keep_seconds": 600.0}
 Hook = Callable[[], Awaitable[object]]
 
 
-class Busy(StoredPlace):
+class Busy(StoredDestination):
     """Lets something happen before the file with a given ending is written."""
 
     def __init__(self, folder: Path, ending: str, hook: Hook | None) -> None:
@@ -60,7 +60,7 @@ class Site:
         self.values: dict[Timestamp, int] = {}
 
     async def archive(self) -> Archive:
-        return await Archive.open(StoredPlace(str(self.folder)))
+        return await Archive.open(StoredDestination(str(self.folder)))
 
     async def back_up(self, at: str = "", hook: Hook | None = None, to: Path | None = None, **options) -> Backup:
         await run(self.session, "CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n")
@@ -208,14 +208,14 @@ async def test_a_place_refuses_another_cluster_until_that_takes_it_over(tmp_path
         with pytest.raises(StorageError, match="cut"):
             await production.back_up("/manifest", cut_off)
         files = sorted(tmp_path.rglob("*"))
-        with pytest.raises(ForeignPlaceError, match=one.cluster_id) as caught:
+        with pytest.raises(ForeignDestinationError, match=one.cluster_id) as caught:
             await restored.back_up(**RUN)
         assert (caught.value.sqlstate, "--take-over" in caught.value.hint) == ("55000", True)
         assert (sorted(tmp_path.rglob("*")), await restored.protected()) == (files, {})
 
         taken, later = await restored.back_up(take_over=True), await restored.back_up()
         assert (taken.full, later.base, later.cluster) == (True, taken.id, two.cluster_id)
-        with pytest.raises(ForeignPlaceError, match=two.cluster_id):
+        with pytest.raises(ForeignDestinationError, match=two.cluster_id):
             await production.back_up()
         assert await production.value_at(None) == 4
         assert await production.value_at((await (await production.archive()).backups())[0].until) == 1
@@ -225,7 +225,7 @@ async def test_a_place_refuses_another_cluster_until_that_takes_it_over(tmp_path
 async def test_a_backup_that_is_under_way_at_a_takeover_is_not_finished(tmp_path) -> None:
     async with running_node() as one, running_node() as two:
         old, new = Site(one, tmp_path), Site(two, tmp_path)
-        with pytest.raises(ForeignPlaceError, match="has taken over the destination"):
+        with pytest.raises(ForeignDestinationError, match="has taken over the destination"):
             await old.back_up(".sfb", lambda: new.back_up(take_over=True))
         assert [backup.cluster for backup in await (await new.archive()).backups()] == [two.cluster_id]
 
@@ -234,7 +234,7 @@ async def test_a_backup_that_is_under_way_at_a_takeover_is_not_finished(tmp_path
 async def test_of_two_clusters_that_begin_at_once_only_one_gets_the_place(tmp_path) -> None:
     both_have_looked = asyncio.Barrier(2)
 
-    class Racing(StoredPlace):
+    class Racing(StoredDestination):
         async def put_new(self, name: str, data: bytes) -> None:
             await both_have_looked.wait()
             await super().put_new(name, data)
@@ -246,7 +246,7 @@ async def test_of_two_clusters_that_begin_at_once_only_one_gets_the_place(tmp_pa
         )
         assert {type(made) for made in await asyncio.gather(*making, return_exceptions=True)} == {
             Backup,
-            ForeignPlaceError,
+            ForeignDestinationError,
         }
 
 
@@ -254,7 +254,7 @@ async def test_the_backups_name_the_owner_if_its_claim_is_damaged(tmp_path) -> N
     async with running_node() as one, running_node() as two:
         await Site(one, tmp_path).back_up()
         (tmp_path / "cluster-000001").write_bytes(b"")
-        with pytest.raises(ForeignPlaceError):
+        with pytest.raises(ForeignDestinationError):
             await Site(two, tmp_path).back_up()
         assert not (await Site(one, tmp_path).back_up()).full
 
@@ -268,7 +268,7 @@ async def test_a_place_of_an_earlier_release_goes_to_its_next_writer(tmp_path, c
         writer, other = (two, one) if is_stranger else (one, two)
         assert (await Site(writer, tmp_path).back_up()).full == is_stranger
         assert ("claiming a destination" in caplog.text) == is_stranger
-        with pytest.raises(ForeignPlaceError):
+        with pytest.raises(ForeignDestinationError):
             await Site(other, tmp_path).back_up()
 
 
@@ -279,7 +279,7 @@ async def test_a_cluster_from_a_copy_of_the_disks_is_refused_once_the_original_h
     first, _ = await site.back_up(), await site.back_up()
     name = newest_protection((await site.archive()).header.place)
     await site.instance.store.protected_timestamps.keep(name, first.until, 600, versions=False)
-    with pytest.raises(ForeignPlaceError, match="a copy of its disks"):
+    with pytest.raises(ForeignDestinationError, match="a copy of its disks"):
         await site.back_up()
     await site.back_up(take_over=True)
     await site.back_up()

@@ -10,8 +10,8 @@ import pytest
 
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.creation import create
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.standby.record import read_record
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
@@ -39,7 +39,7 @@ def test_reports_on_a_standby_are_answered_from_columns_with_each_step(tmp_path:
     async def scene() -> None:
         async with running_node() as first, running_node(CONFIG) as standby:
             writer, reader = session_of(first), session_of(standby)
-            archive = await Archive.open(StoredPlace(str(tmp_path)), create=True)
+            archive = await Archive.open(StoredDestination(str(tmp_path)), create=True)
             await Roles(standby.instance, open_source).follow(str(tmp_path), "", 0.0)
             for number, statements in enumerate(STEPS, 1):
                 for statement in statements:
@@ -70,7 +70,7 @@ def test_columns_and_vectors_follow_a_table_whose_oid_another_history_uses_other
                         "CREATE INDEX ON t USING hnsw (v vector_l2_ops)",
                     ):
                         await run(writer, statement)
-                    archive = await Archive.open(StoredPlace(place, create=True), create=True)
+                    archive = await Archive.open(StoredDestination(place, create=True), create=True)
                     backup = await create(LocalCluster(primary.instance), archive)
                     await Roles(standby.instance, open_source).follow(place, "", 0.0, resync=True)
                     await applied(reader, backup)

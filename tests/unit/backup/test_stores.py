@@ -15,8 +15,8 @@ import pytest
 from shardforge.backup import documents, ownership
 from shardforge.backup.archive import Archive
 from shardforge.backup.blocks import Codec
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.layout import HEADER, claim_name
-from shardforge.backup.place import StoredPlace
 from shardforge.errors import StorageError
 
 SKEWED = (
@@ -88,7 +88,7 @@ class Bucket(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def place(monkeypatch: pytest.MonkeyPatch) -> Iterator[StoredPlace]:
+def place(monkeypatch: pytest.MonkeyPatch) -> Iterator[StoredDestination]:
     """A folder of the bucket, as a provider's console makes it."""
     Bucket.objects, Bucket.conditional_writes, Bucket.checksums = {"folder/": b""}, True, None
     Bucket.refusals, Bucket.reads = {}, 0
@@ -101,25 +101,25 @@ def place(monkeypatch: pytest.MonkeyPatch) -> Iterator[StoredPlace]:
             monkeypatch.setenv(f"AZURE_STORAGE_{name}", value)
         monkeypatch.setenv("AZURE_ALLOW_HTTP", "true")
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield StoredPlace("s3://bucket/folder")
+        yield StoredDestination("s3://bucket/folder")
         server.shutdown()
 
 
 @pytest.mark.parametrize("conditional_writes", [True, False])
-async def test_an_empty_folder_gets_one_header(place: StoredPlace, monkeypatch, conditional_writes: bool) -> None:
+async def test_an_empty_folder_gets_one_header(place: StoredDestination, monkeypatch, conditional_writes: bool) -> None:
     Bucket.conditional_writes = conditional_writes
     if not conditional_writes:
         with pytest.raises(StorageError) as raised:
             await Archive.open(place, create=True)
         assert ("AWS_CONDITIONAL_PUT=disabled" in raised.value.hint, list(Bucket.objects)) == (True, ["folder/"])
         monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
-        place = StoredPlace("s3://bucket/folder")
+        place = StoredDestination("s3://bucket/folder")
     header = (await Archive.open(place, create=True)).header
     await place.put_new(HEADER, b"another")
     assert (await Archive.open(place)).header == header
 
 
-async def test_an_error_has_the_code_and_the_message_of_the_store(place: StoredPlace) -> None:
+async def test_an_error_has_the_code_and_the_message_of_the_store(place: StoredDestination) -> None:
     with pytest.raises(StorageError) as raised:
         await place.get("skewed")
     assert raised.value.message == "could not read skewed: RequestTimeTooSkewed: The clocks differ."
@@ -141,7 +141,7 @@ async def test_an_error_has_the_code_and_the_message_of_the_store(place: StoredP
 )
 async def test_the_code_decides_whether_one_object_is_unreadable(scheme, status, code, of_one_object) -> None:
     Bucket.objects["folder/old"], Bucket.refusals["folder/old"] = b"{}", (status, code)
-    reading = documents.read(StoredPlace(f"{scheme}://bucket/folder"), Codec(), "old", dict)
+    reading = documents.read(StoredDestination(f"{scheme}://bucket/folder"), Codec(), "old", dict)
     if of_one_object:
         assert code in await reading
     else:
@@ -149,7 +149,7 @@ async def test_the_code_decides_whether_one_object_is_unreadable(scheme, status,
             await reading
 
 
-async def test_a_store_that_denies_reads_of_missing_objects_has_a_last_claim(place: StoredPlace) -> None:
+async def test_a_store_that_denies_reads_of_missing_objects_has_a_last_claim(place: StoredDestination) -> None:
     Bucket.refusals[""] = 403, "AccessDenied"
     archive = await Archive.open(place, create=True)
     await archive.write(claim_name(1), ownership.Claim("first"))
@@ -159,14 +159,14 @@ async def test_a_store_that_denies_reads_of_missing_objects_has_a_last_claim(pla
 
 
 @pytest.mark.parametrize("key", ["/notes", "../notes", "logs//today", "1/./x"])
-async def test_a_foreign_key_that_is_no_path_hides_no_backup(place: StoredPlace, key: str) -> None:
+async def test_a_foreign_key_that_is_no_path_hides_no_backup(place: StoredDestination, key: str) -> None:
     ours = {"20260101T000000.000000Z/manifest": 1, "20260102T000000.000000Z/manifest": 1, claim_name(1): 1}
     Bucket.objects |= {f"folder/{name}": b"x" for name in (*ours, key)}
     assert ours.items() <= (await place.names()).items()
     assert ours.keys() - (await place.names(start="20260102T000000.000000Z")).keys() == {min(ours)}
 
 
-async def test_a_key_that_no_listing_can_avoid_is_named(place: StoredPlace) -> None:
+async def test_a_key_that_no_listing_can_avoid_is_named(place: StoredDestination) -> None:
     Bucket.objects["folder/20260101T000000.000000Z//notes"] = b"x"
     with pytest.raises(StorageError, match="Z//notes") as raised:
         await place.names()
@@ -179,14 +179,14 @@ async def test_a_folder_without_links_still_writes_conditionally(tmp_path, monke
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(os, "link", link)
-    place = StoredPlace(str(tmp_path))
+    place = StoredDestination(str(tmp_path))
     for data in (b"first", b"second"):
         with pytest.raises(StorageError) if code == errno.EIO else nullcontext():
             await place.put_new(HEADER, data)
     assert await place.get(HEADER) == (None if code == errno.EIO else b"first")
 
 
-async def test_uploads_have_checksums_unless_the_user_turns_them_off(place: StoredPlace, monkeypatch) -> None:
+async def test_uploads_have_checksums_unless_the_user_turns_them_off(place: StoredDestination, monkeypatch) -> None:
     Bucket.checksums = True
     await place.put_new("small", b"rows")
     await place.put("large", bytes(1 << 20))
@@ -195,11 +195,11 @@ async def test_uploads_have_checksums_unless_the_user_turns_them_off(place: Stor
         await place.put("other", b"rows")
     assert "AWS_REQUEST_CHECKSUM_CALCULATION=when_required" in raised.value.hint
     monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")
-    await StoredPlace("s3://bucket/folder").put("other", b"rows")
+    await StoredDestination("s3://bucket/folder").put("other", b"rows")
     assert len(await place.names()) == 3
 
 
-async def test_a_refusal_to_delete_is_known_inside_a_successful_answer(place: StoredPlace) -> None:
+async def test_a_refusal_to_delete_is_known_inside_a_successful_answer(place: StoredDestination) -> None:
     with pytest.raises(StorageError) as raised:
         await place.delete(["old"])
     assert raised.value.sqlstate == "42501"
@@ -210,5 +210,5 @@ async def test_a_refusal_to_delete_is_known_inside_a_successful_answer(place: St
 async def test_a_panic_of_the_library_is_an_error_that_names_its_cause(monkeypatch, variable: str) -> None:
     monkeypatch.setenv(variable, "made-up\n")
     with pytest.raises(StorageError) as raised:
-        await StoredPlace("s3://bucket/folder").get(HEADER)
+        await StoredDestination("s3://bucket/folder").get(HEADER)
     assert (variable in raised.value.hint, "made-up" in raised.value.message) == (True, False)

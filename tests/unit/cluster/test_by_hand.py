@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.cluster.byhand import check_move, scattering
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.manual_moves import check_move, scattering
 from shardforge.cluster.placement import Move, ShardState
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId

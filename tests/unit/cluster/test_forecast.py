@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.cluster.forecast import Forecast, cut_for_size, forecast
 from shardforge.cluster.splitpoint import Survey
-from shardforge.shard.leader.work_sample import Piece, WorkSample
+from shardforge.shard.leader.work_sample import SampledRequest, WorkSample
 
 
 def key(table: int, number: int, index: int = 1) -> bytes:
@@ -20,7 +20,7 @@ def start_of(table: int) -> bytes:
     return key(table, 0)[:5]
 
 
-def sample_of(rows: Callable[[Random, int], list[bytes]], *, writes: bool = True) -> list[Piece]:
+def sample_of(rows: Callable[[Random, int], list[bytes]], *, writes: bool = True) -> list[SampledRequest]:
     """Of 2,000 transactions. Each locks its rows, and writes them with an entry of an index for each row of a table."""
     random, sample = Random(1), WorkSample()
     for serial in range(2000):
@@ -32,11 +32,11 @@ def sample_of(rows: Callable[[Random, int], list[bytes]], *, writes: bool = True
     return sample.pieces()
 
 
-def best(sample: list[Piece], start: bytes = b"", *, gathers_most: bool = True) -> Forecast:
+def best(sample: list[SampledRequest], start: bytes = b"", *, gathers_most: bool = True) -> Forecast:
     return forecast(sample, start, b"s", gathers_most=gathers_most)
 
 
-def pays(sample: list[Piece]) -> bool:
+def pays(sample: list[SampledRequest]) -> bool:
     return best(sample).pays(is_ordered=False)
 
 
@@ -93,7 +93,7 @@ def test_keys_that_only_grow_are_not_cut_but_those_that_grow_at_many_places_are(
 
 
 def test_tenants_are_parted_but_none_is_torn_apart() -> None:
-    def tenants(count: int) -> list[Piece]:
+    def tenants(count: int) -> list[SampledRequest]:
         return sample_of(lambda random, _: [b"g%c\0%c" % (random.randrange(count), random.randrange(256))])
 
     assert (len(best(tenants(100)).at), pays(tenants(100))) == (2, True)
@@ -119,7 +119,7 @@ def test_a_split_for_size_takes_the_cut_near_the_middle_that_parts_no_transactio
         for number in range(rows):
             survey.add(key(table, number), 1)
 
-    def cut(sample: list[Piece]) -> bytes | None:
+    def cut(sample: list[SampledRequest]) -> bytes | None:
         return cut_for_size(sample, survey.candidates, survey.total, b"", b"s")
 
     assert key(3, 390) < cut([]) < key(3, 410)

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import DRAINING, Member, admit, drained, like_its_machine
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.errors import ConsensusError
@@ -28,7 +28,7 @@ def machines(count: int) -> list[Member]:
 def view(count: int, down: Collection[int] = (), leaving: Collection[int] = ()) -> View:
     members = [replace(one, state=DRAINING) if one.id in leaving else one for one in machines(count)]
     lost = frozenset(map(NodeId, down))
-    return View(members, Sight(frozenset(one.id for one in members) - lost, lost, lost), 3)
+    return View(members, LivenessSnapshot(frozenset(one.id for one in members) - lost, lost, lost), 3)
 
 
 def shard(*voters: int, learners: tuple[int, ...] = (), number: int = 1) -> ShardState:

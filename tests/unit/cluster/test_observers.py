@@ -6,7 +6,7 @@ import pytest
 
 from shardforge import __version__
 from shardforge.cluster.goal import Goal, next_step
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import DRAINING, Member, admit, decommissioned, drained
 from shardforge.cluster.placement import ShardState, View, shard_goal
 from shardforge.cluster.status import NodeStatus, ShardStatus, document
@@ -30,11 +30,11 @@ def nodes(*ids: int) -> frozenset[NodeId]:
     return frozenset(NodeId(n) for n in ids)
 
 
-def sight(alive: set[int], *, down: set[int] = frozenset()) -> Sight:  # type: ignore[assignment]
-    return Sight(nodes(*alive), nodes(*down), nodes(*down))
+def sight(alive: set[int], *, down: set[int] = frozenset()) -> LivenessSnapshot:  # type: ignore[assignment]
+    return LivenessSnapshot(nodes(*alive), nodes(*down), nodes(*down))
 
 
-def goal(members: list[Member], seen: Sight, shard: ConfState = SHARD, factor: int = FACTOR) -> Goal:
+def goal(members: list[Member], seen: LivenessSnapshot, shard: ConfState = SHARD, factor: int = FACTOR) -> Goal:
     return shard_goal(View(members, seen, factor), ShardState(ShardId(1), shard, NodeId(1)), {})
 
 

@@ -9,7 +9,7 @@ import pytest
 from shardforge.cli.cluster import copies_lost
 from shardforge.cluster.goal import Goal, next_step
 from shardforge.cluster.leaders import Transfer, transfers_of
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, drained
 from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.cluster.placement import (
@@ -19,7 +19,7 @@ from shardforge.cluster.placement import (
     places,
     shard_goal,
 )
-from shardforge.cluster.plan import MOVE_SECONDS, History, Plan, Settings, plan_of
+from shardforge.cluster.plan import MOVE_SECONDS, MoveTracker, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares
 from shardforge.cluster.usage import ProcessUse
 from shardforge.errors import ConsensusError
@@ -58,7 +58,7 @@ def view(
         for n in ids
     ]
     quiet = {*down, *silent}
-    seen = Sight(nodes(*(set(ids) - quiet)), nodes(*quiet), nodes(*down))
+    seen = LivenessSnapshot(nodes(*(set(ids) - quiet)), nodes(*quiet), nodes(*down))
     return View(members, seen, factor, roomless=nodes(*roomless))
 
 
@@ -282,20 +282,20 @@ def test_loaded_neighbours_become_one_only_if_its_leader_would_be_far_from_full(
 # ---- rounds ----------------------------------------------------------------------------------------
 
 
-def planned(seen: View, shards: list[ShardState], history: History, now: float = 0.0) -> Plan:
+def planned(seen: View, shards: list[ShardState], history: MoveTracker, now: float = 0.0) -> Plan:
     return plan_of(seen, shards, history, Settings(Balance(0.2), moves_max=2), now)
 
 
 def test_repairs_come_before_moves_and_the_worst_off_first() -> None:
     hurt = [shard(1, 2, 3, number=n) for n in (1, 2, 3)]
     worst = shard(2, 3, 4, number=4)
-    plan = planned(view(down=(3, 4)), [*hurt, worst], History())
+    plan = planned(view(down=(3, 4)), [*hurt, worst], MoveTracker())
     assert sorted(plan.goals) == [1, 4]
     assert plan.moves == []
 
 
 def test_a_move_is_carried_on_until_it_has_ended_and_then_the_shard_rests() -> None:
-    history = History(rest_seconds=10)
+    history = MoveTracker(rest_seconds=10)
     history.begin([moved(1, 4)], 0.0)
     plan = planned(view(), [shard(1, 2, 3)], history)
     wanted = plan.goals[ShardId(1)]
@@ -311,7 +311,7 @@ def test_a_move_is_carried_on_until_it_has_ended_and_then_the_shard_rests() -> N
 
 
 def test_a_shard_with_one_voter_moves_without_losing_its_leader() -> None:
-    seen, history = view(1, 2, factor=1), History()
+    seen, history = view(1, 2, factor=1), MoveTracker()
     one = shard(1, leader=1, number=1)
     history.asked.append(Move(one.id, NodeId(1), NodeId(2)))
     members, leader, steps = one.members, NodeId(1), []
@@ -329,7 +329,7 @@ def test_a_shard_with_one_voter_moves_without_losing_its_leader() -> None:
 
 
 def test_a_move_goes_on_for_as_long_as_its_copy_gets_further() -> None:
-    history, copying = History(), shard(1, 2, 3, learners=(4,))
+    history, copying = MoveTracker(), shard(1, 2, 3, learners=(4,))
     history.begin([moved(1, 4)], 0.0)
     # It begins again under leader 2, and then fails at the same place each time.
     for turn, (leader, copied) in enumerate([(1, 50), (1, 60), (2, 10), (2, 30), (2, 5), (2, 30)], start=1):
@@ -340,7 +340,7 @@ def test_a_move_goes_on_for_as_long_as_its_copy_gets_further() -> None:
 
 def test_a_move_is_given_up_when_its_target_is_lost_or_it_takes_too_long() -> None:
     for seen, now in ((view(down=(4,)), 1.0), (view(), MOVE_SECONDS + 1)):
-        history = History()
+        history = MoveTracker()
         history.begin([moved(1, 4)], 0.0)
         plan = planned(seen, [shard(1, 2, 3, learners=(4,))], history, now)
         assert not history.under_way
@@ -348,7 +348,7 @@ def test_a_move_is_given_up_when_its_target_is_lost_or_it_takes_too_long() -> No
 
 
 def test_a_move_goes_on_when_nothing_is_known_of_its_shard_for_a_moment() -> None:
-    history = History()
+    history = MoveTracker()
     history.begin([moved(1, 4)], 0.0)
     planned(view(), [shard(1, 2, 3, number=2)], history, 1.0)
     history.keep([ShardId(1), ShardId(2)])
@@ -357,12 +357,12 @@ def test_a_move_goes_on_when_nothing_is_known_of_its_shard_for_a_moment() -> Non
 
 
 def test_a_shard_that_is_gone_is_forgotten_and_members_that_left_count_for_nothing() -> None:
-    history = History()
+    history = MoveTracker()
     history.begin([moved(1, 4)], 0.0)
     history.keep([ShardId(2)])
     assert not history.under_way
     left = Member(NodeId(9), "", LEFT, locality="zone=z")
-    assert NodeId(9) not in View([left], Sight(nodes(9)), 3).able
+    assert NodeId(9) not in View([left], LivenessSnapshot(nodes(9)), 3).able
 
 
 def test_a_node_without_room_for_files_gets_no_replica_and_keeps_those_that_it_has() -> None:

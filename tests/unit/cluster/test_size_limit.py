@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from shardforge.cluster import rebalance
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import Member
 from shardforge.cluster.placement import ShardState, View
 from shardforge.cluster.rebalance import Balance, byte_moves, movable, will_hold
@@ -29,7 +29,7 @@ def members_of(machines: int, processes: int) -> list[Member]:
 
 def view(machines: int, processes: int = 1, down: frozenset[int] = frozenset()) -> View:
     members = members_of(machines, processes)
-    return View(members, Sight(frozenset(one.id for one in members) - down, down, down), 3)
+    return View(members, LivenessSnapshot(frozenset(one.id for one in members) - down, down, down), 3)
 
 
 def shards_of(sizes: list[int], process: int = 0) -> list[ShardState]:
@@ -98,7 +98,7 @@ def test_machines_that_join_get_their_share_of_a_few_large_shards(machines: int,
 def test_a_process_that_starts_again_moves_nothing() -> None:
     shards = settled(view(4, 8), shards_of([12 * GB] * 4, 7))
     for silent in view(4, 8).able:
-        seen = View(members_of(4, 8), Sight(view(4, 8).able - {silent}, frozenset(), frozenset()), 3)
+        seen = View(members_of(4, 8), LivenessSnapshot(view(4, 8).able - {silent}, frozenset(), frozenset()), 3)
         assert not byte_moves(seen, movable(seen, shards, ()), will_hold(shards, {}, seen.able), Balance(0.2), 4)
 
 

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from shardforge.cluster.byhand import scattering
+from shardforge.cluster.manual_moves import scattering
 from shardforge.cluster.placement import ShardState, View, shard_goal
-from shardforge.cluster.plan import History
+from shardforge.cluster.plan import MoveTracker
 from shardforge.cluster.usage import USER_SECONDS, ProcessUse, ShardUse, Usage
 from shardforge.cluster.work import overloaded
 from shardforge.ids import NodeId, ShardId
@@ -31,7 +31,7 @@ def busy(*shares: float) -> View:
 def crammed(machines: int, processes: int, shards: int, load: float) -> Model:
     """Tiny shards, all on the first machines and led by the controller, with the default time of rest."""
     model = Model(Random(1), machines * processes, shards + 1, moves_max=4, factor=min(3, machines))
-    model.history = History()
+    model.history = MoveTracker()
     for node, member in model.members.items():
         first = NodeId((node - 1) % machines + 1)
         model.members[node] = replace(member, locality="", machine=None if first == node else first)
@@ -104,11 +104,13 @@ def test_smaller_machines_reserve_no_process(machines: int, processes: int) -> N
 
 def test_the_only_data_shard_stays_with_a_reserved_controller_until_it_is_split() -> None:
     seen, hot = crammed(3, 8, 1, 0).view(), shard(1, 2, 3, load=9000)
-    assert planned(seen, [META, hot], History()) == ({}, [], [])
+    assert planned(seen, [META, hot], MoveTracker()) == ({}, [], [])
     seen.use = {NodeId(1): ProcessUse(0.9, 0.9)}
     assert split(seen, hot) == [1]
     halves = [hot, hot._replace(id=ShardId(2))]
-    assert planned(seen, [META, *halves], History()).moves == [(1, 2, 5), (2, 2, 8)], "the leader's replica goes last"
+    assert planned(seen, [META, *halves], MoveTracker()).moves == [(1, 2, 5), (2, 2, 8)], (
+        "the leader's replica goes last"
+    )
 
 
 def test_a_reserved_process_gets_data_only_if_no_other_can() -> None:
@@ -140,7 +142,7 @@ def test_occupied_shards_and_unwell_replicas_are_left_out() -> None:
 
 
 def test_a_transfer_is_repeated_if_it_failed_and_not_undone_if_it_succeeded() -> None:
-    history, seen = History(), view(1, 2, 3)
+    history, seen = MoveTracker(), view(1, 2, 3)
     assert planned(seen, [META, shard(2, 1, 3)], history).transfers == [(1, 2, 1)]
     assert planned(seen, [META, shard(2, 1, 3)], history, 1).transfers == []
     assert planned(seen, [META, shard(2, 1, 3)], history, 3).transfers == [(1, 2, 1)]
@@ -149,15 +151,15 @@ def test_a_transfer_is_repeated_if_it_failed_and_not_undone_if_it_succeeded() ->
 
 
 def test_the_only_data_shard_follows_the_controller() -> None:
-    assert planned(busy(0, 0, 0, 0), [META, shard(2, 3, 4)], History()).moves == [moved(3, 1)]
-    assert planned(busy(1, 0, 0, 0), [META, shard(1, 2, 3, load=9000)], History()) == ({}, [], [])
+    assert planned(busy(0, 0, 0, 0), [META, shard(2, 3, 4)], MoveTracker()).moves == [moved(3, 1)]
+    assert planned(busy(1, 0, 0, 0), [META, shard(1, 2, 3, load=9000)], MoveTracker()) == ({}, [], [])
 
 
 def test_large_shards_move_for_their_load_only_while_a_process_is_busy() -> None:
     hot = [shard(1, 2, 3, number=number, mib=400, load=900) for number in range(1, 7)]
     cold = [shard(4, 5, 6, number=number, mib=400) for number in range(7, 13)]
-    assert planned(busy(0.3, 0.3, 0.3, 0, 0, 0), hot + cold, History()).moves == []
-    moves = planned(busy(0.9, 0.9, 0.9, 0, 0, 0), hot + cold, History()).moves
+    assert planned(busy(0.3, 0.3, 0.3, 0, 0, 0), hot + cold, MoveTracker()).moves == []
+    moves = planned(busy(0.9, 0.9, 0.9, 0, 0, 0), hot + cold, MoveTracker()).moves
     assert [move.shard < 7 and move.target > 3 for move in moves] == [True, True]
 
 
@@ -166,7 +168,7 @@ def test_only_small_replicas_leave_the_controller_for_its_own_work(mib: int, sou
     rings = [[(first + step) % 5 + 1 for step in range(3)] for first in range(10)]
     even = [shard(*voters, number=number, mib=mib, load=300) for number, voters in enumerate(rings, 1)]
     meta = shard(1, 2, 3, 4, 5, number=0, mib=0, load=1500)
-    moves = planned(busy(0.9, 0.9, 0.9, 0.9, 0.9), [meta, *even], History()).moves
+    moves = planned(busy(0.9, 0.9, 0.9, 0.9, 0.9), [meta, *even], MoveTracker()).moves
     assert [move.source for move in moves] == sources
 
 

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 import shardforge
 import shardforge.client
-from shardforge.backup.place import StoredPlace
+from shardforge.backup.destination import StoredDestination
 from shardforge.cli.main import app
 from shardforge.client.addresses import target_of
 from shardforge.client.calls import Target
@@ -136,19 +136,19 @@ def test_a_data_directory_is_no_address():
 @pytest.mark.parametrize("address", ["s3:/bucket/folder", "s3:bucket", "127.0.0.1:5432", "ada@db:/backups", "host=db"])
 def test_no_backup_goes_to_a_folder_named_after_an_address(address, folder):
     with fails_with("22023"):
-        StoredPlace(address, create=True)
+        StoredDestination(address, create=True)
     assert list(folder.iterdir()) == []
 
 
 @pytest.mark.parametrize("address", [URL, "host=db password=secret", "ada:secret@db"])
 def test_the_refusal_of_a_place_for_backups_repeats_no_password(address):
     with pytest.raises(DatabaseError, match="not a valid backup destination") as refusal:
-        StoredPlace(address, create=True)
+        StoredDestination(address, create=True)
     assert "secret" not in str(refusal.value)
 
 
 def test_a_folder_for_backups_may_have_a_time_in_its_name(folder):
-    StoredPlace("backup-2027-01-05T11:00:00", create=True)
+    StoredDestination("backup-2027-01-05T11:00:00", create=True)
     assert (folder / "backup-2027-01-05T11:00:00").is_dir()
 
 

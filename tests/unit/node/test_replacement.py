@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from shardforge.cluster.leaders import Transfer
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import Member
 from shardforge.cluster.placement import ShardState, View
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.controller.replacement import ReplicaReplacer
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
@@ -72,9 +72,9 @@ def test_a_second_damaged_voter_stays_until_the_first_is_rebuilt(voters: tuple[i
 def tick(nodes: int, members: ConfState, damaged: set[int], working: set[int]) -> tuple[list[str], bool]:
     """The steps of one round, and whether the plan has to leave the shard alone."""
     ids = frozenset(NodeId(node + 1) for node in range(nodes))
-    view = View([Member(node, "") for node in ids], Sight(ids), 5)
+    view = View([Member(node, "") for node in ids], LivenessSnapshot(ids), 5)
     match = {NodeId(2): 98, NodeId(3): 100}
-    sight = ShardSight(DESCRIPTOR, ShardState(SHARD, members, NodeId(1)), 1, 100, 100, match, False)
+    sight = ShardOverview(DESCRIPTOR, ShardState(SHARD, members, NodeId(1)), 1, 100, 100, match, False)
     steps: Any = Steps()
     said = {NodeId(node): {SHARD: "000009.sst"} for node in damaged}
     mending = ReplicaReplacer(steps, steps)

@@ -53,7 +53,7 @@ DOORS = {
     "aiohttp": {"server/web/connection.py", "server/web/site.py"},
     "structlog": {"adapters/logs.py"},
     "openpyxl": {"importer/workbooks.py"},
-    "obstore": {"backup/place.py", "backup/store_errors.py"},
+    "obstore": {"backup/destination.py", "backup/store_errors.py"},
     "cryptography": {
         "backup/blocks.py",
         "cli/signing.py",

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 import shardforge
 from shardforge.adapters.tracing import _exporter
-from shardforge.backup.place import StoredPlace
+from shardforge.backup.destination import StoredDestination
 from shardforge.cli.main import app
 from shardforge.client import connect_async
 from shardforge.config import libpq
@@ -167,9 +167,9 @@ async def test_an_object_store_is_reached_only_through_its_own_proxy(web, monkey
     settings = {"ACCESS_KEY_ID": "test", "SECRET_ACCESS_KEY": "test", "REGION": "us-east-1", "ALLOW_HTTP": "true"}
     for name, value in {**settings, "ENDPOINT_URL": f"http://{host}:{port}"}.items():
         monkeypatch.setenv(f"AWS_{name}", value)
-    await StoredPlace("s3://bucket").get("a")
+    await StoredDestination("s3://bucket").get("a")
     monkeypatch.setenv("AWS_PROXY_URL", f"http://127.0.0.1:{port}")
-    await StoredPlace("s3://bucket").get("a")
+    await StoredDestination("s3://bucket").get("a")
     assert targets == ["/bucket/a", f"http://{host}:{port}/bucket/a"]
 
 

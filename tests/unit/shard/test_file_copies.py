@@ -16,7 +16,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.snapshot import fetch
-from shardforge.shard.snapshot.fetch import Fetch, Pace
+from shardforge.shard.snapshot.fetch import Fetch, RateLimiter
 from shardforge.shard.snapshot.pins import Pins
 from shardforge.shard.snapshot.transfer import FILE_PIECE, LIST_FILES, METHOD, PLACE, Pull, PullFile, SnapshotCounters
 from shardforge.storage import mvcc
@@ -95,7 +95,7 @@ class Pair:
     async def copy(self, siblings: tuple[int, ...] = ()) -> None:
         """Copy the engine, and see that the copy has the same pairs and that nothing else is left."""
         me: Any = self
-        pulling = Fetch(me, Inline(), SystemClock(), SnapshotCounters(), Pace(1e9))
+        pulling = Fetch(me, Inline(), SystemClock(), SnapshotCounters(), RateLimiter(1e9))
         pulling.siblings = siblings
         staged = await pulling.state(
             NodeId(2), ShardId(1), self.pins.pin(self.engine, 0.0, self.export), self, links=True

@@ -15,7 +15,7 @@ from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import Message, MessageKind
 from shardforge.shard.disk.files import MemoryFiles
 from shardforge.shard.host.host import Host
-from shardforge.shard.host.rest import Rest
+from shardforge.shard.host.idle import IdleDetector
 from shardforge.shard.log.consensus import Timing
 from shardforge.shard.replica.context import ReplicaOptions
 from shardforge.shard.replica.replica import Replica
@@ -184,7 +184,7 @@ async def test_who_asks_for_an_entry_while_the_engine_takes_no_writes_is_called_
 
 
 def test_a_node_is_at_rest_when_nothing_was_done_for_a_while() -> None:
-    rest = Rest(100)
+    rest = IdleDetector(100)
     assert not rest.seen(1_000, 5, 7)
     assert not rest.seen(1_099, 5, 7)
     assert rest.seen(1_100, 5, 7)

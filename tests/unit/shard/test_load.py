@@ -1,7 +1,7 @@
 """How much is asked of a shard's leader, by whom, and of which keys."""
 
 from shardforge.shard.leader.request_rate import RequestRate
-from shardforge.shard.leader.work_sample import KEYS_MAX, PIECES_MAX, Piece, WorkSample
+from shardforge.shard.leader.work_sample import KEYS_MAX, PIECES_MAX, SampledRequest, WorkSample
 
 
 def test_each_key_is_a_request_and_the_counts_begin_again() -> None:
@@ -22,7 +22,7 @@ def test_a_commit_stays_whole_in_the_sample() -> None:
     load.count(b"a")
     load.count_all([])
     load.count_commit([b"d", b"b"], [b"e", b"b"])
-    assert load.sample.pieces() == [Piece([b"a"], 1), Piece([b"b", b"d"], 1, [b"b", b"e"])]
+    assert load.sample.pieces() == [SampledRequest([b"a"], 1), SampledRequest([b"b", b"d"], 1, [b"b", b"e"])]
 
 
 def test_the_sample_is_bounded_and_spread_over_its_whole_time() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.rpc.calls import unpack
-from shardforge.shard.snapshot.fetch import Fetch, Pace
+from shardforge.shard.snapshot.fetch import Fetch, RateLimiter
 from shardforge.shard.snapshot.transfer import Pull, SnapshotCounters, pack_piece
 from shardforge.storage.memory import MemoryEngine
 
@@ -18,7 +18,7 @@ PIECES = 20
 
 
 def test_a_piece_is_paid_for_before_the_next_one() -> None:
-    pace = Pace(100.0)
+    pace = RateLimiter(100.0)
     assert pace.wait(10.0) == 0.0
     pace.took(50, 10.0)
     assert pace.wait(10.1) == pytest.approx(0.4)
@@ -27,7 +27,7 @@ def test_a_piece_is_paid_for_before_the_next_one() -> None:
 
 
 def test_what_is_not_used_is_not_saved_up() -> None:
-    pace = Pace(100.0)
+    pace = RateLimiter(100.0)
     pace.took(100, 0.0)
     pace.took(100, 50.0)
     assert pace.wait(50.0) == pytest.approx(1.0)
@@ -58,7 +58,7 @@ class Still:
 
 async def test_copies_of_several_shards_share_the_rate() -> None:
     still: Any = Still()
-    fetch = Fetch(still, still, still, SnapshotCounters(), Pace(10_000.0))
+    fetch = Fetch(still, still, still, SnapshotCounters(), RateLimiter(10_000.0))
     pulls = (fetch.pull(NodeId(2), ShardId(n), 1, MemoryEngine()) for n in (1, 2, 3))
     await asyncio.gather(*pulls)
     paid_for = still.sent * (PIECES - 1) / PIECES  # nothing comes after the last ones

@@ -11,7 +11,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.rpc.calls import unpack
 from shardforge.shard.snapshot import fetch
-from shardforge.shard.snapshot.fetch import Pace
+from shardforge.shard.snapshot.fetch import RateLimiter
 from shardforge.shard.snapshot.pins import IDLE_SECONDS, PULLED_SECONDS, Pins
 from shardforge.shard.snapshot.transfer import Pull, SnapshotCounters, unpack_piece
 from shardforge.storage.memory import MemoryEngine
@@ -63,7 +63,7 @@ async def test_pieces_that_arrive_damaged_are_asked_for_again(monkeypatch: pytes
     engine.write(pairs)
     pins = Pins(Inline(), piece_bytes=20)
     network: Any = Wire(pins)
-    pulling = fetch.Fetch(network, Inline(), SystemClock(), SnapshotCounters(), Pace(1e9))
+    pulling = fetch.Fetch(network, Inline(), SystemClock(), SnapshotCounters(), RateLimiter(1e9))
     await pulling.pull(NodeId(2), ShardId(1), pins.pin(engine, 0.0), staged)
     assert list(staged.scan(b"k", b"l")) == pairs
 

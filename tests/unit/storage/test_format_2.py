@@ -9,8 +9,8 @@ import pytest
 
 from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.node import Node
 from tests.golden.releases import FORMAT_2, check_answers, unpack, unpacked
 from tests.inprocess import MEMORY, running_node, session_of
@@ -43,7 +43,9 @@ async def test_every_object_of_the_data_directory_is_there_and_works(tmp_path: P
 async def test_every_object_of_a_full_and_an_incremental_backup_is_restored(tmp_path: Path, place: str) -> None:
     unpack(FORMAT_2 / "backups.tar.xz", tmp_path)
     backups = tmp_path / "backups"
-    archive = await Archive.open(StoredPlace(str(backups / place)), backups / "key" if place == "encrypted" else None)
+    archive = await Archive.open(
+        StoredDestination(str(backups / place)), backups / "key" if place == "encrypted" else None
+    )
     async with running_node(replace(MEMORY, security=WITH_PASSWORDS)) as node:
         assert node.instance is not None
         await recovery.restore(LocalCluster(node.instance), archive)

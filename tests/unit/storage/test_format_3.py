@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.node import Node
 from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
@@ -52,7 +52,7 @@ async def test_every_object_of_the_data_directory_works(tmp_path: Path, monkeypa
 
 async def test_every_object_of_a_full_and_an_incremental_backup_is_restored(tmp_path: Path) -> None:
     unpack(FORMAT_3 / "backups.tar.xz", tmp_path)
-    archive = await Archive.open(StoredPlace(str(tmp_path / "backups")), None)
+    archive = await Archive.open(StoredDestination(str(tmp_path / "backups")), None)
     async with running_node() as node:
         assert node.instance is not None
         await recovery.restore(LocalCluster(node.instance), archive, accept=["slots", "subscriptions"])

@@ -11,8 +11,8 @@ import pytest
 
 from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.standby.record import read_record
@@ -20,7 +20,7 @@ from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
 from shardforge.node import Node
-from shardforge.sql.ddl.conversion import unconverted
+from shardforge.sql.ddl.definition_upgrade import unconverted
 from shardforge.sql.session.background import conversions
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
@@ -57,7 +57,7 @@ def bring_backups(folder: Path) -> None:
 
 
 async def archive_in(folder: Path) -> Archive:
-    return await Archive.open(StoredPlace(str(folder / "backups")), KEY)
+    return await Archive.open(StoredDestination(str(folder / "backups")), KEY)
 
 
 async def diary(node: Node, database: str = "shardforge") -> str:

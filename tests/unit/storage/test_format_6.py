@@ -13,8 +13,8 @@ import pytest
 
 from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.standby.record import read_record
@@ -52,7 +52,7 @@ def on_that_day(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 async def brought_backups(folder: Path) -> Archive:
     unpack(FORMAT_6 / "backups.tar.xz", folder)
     (folder / "key").write_bytes(KEY)
-    return await Archive.open(StoredPlace(str(folder / "backups")), KEY)
+    return await Archive.open(StoredDestination(str(folder / "backups")), KEY)
 
 
 async def diary(node: Node, database: str = "shardforge") -> str:

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from shardforge import unpatched
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import backups_in
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.patience import PATIENCE_SECONDS
-from shardforge.backup.place import StoredPlace
+from shardforge.backup.retries import PATIENCE_SECONDS
 from shardforge.backup.schedule import rules
 from shardforge.backup.schedule.chores import CHAIN
 from shardforge.backup.schedule.record import (
@@ -78,7 +78,7 @@ log = logging.getLogger("shardforge.backup")
 
 async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
     """Open the archive in a folder or an object store. File system calls run on a thread, because they may hang."""
-    place = await on_place_thread(partial(StoredPlace, destination, create=create))
+    place = await on_place_thread(partial(StoredDestination, destination, create=create))
     return await Archive.open(place, Path(key_file) if key_file else None, create=create)
 
 

@@ -18,9 +18,9 @@ from shardforge import unpatched
 from shardforge.backup import creation, merging, upkeep
 from shardforge.backup.archive import Archive, Backup, Survey, chain, moments, timeline_of
 from shardforge.backup.cluster import Cluster, scheduled_protection
+from shardforge.backup.destination import NoDestinationError
 from shardforge.backup.layout import HEADER
-from shardforge.backup.ownership import ForeignPlaceError, is_owner
-from shardforge.backup.place import NoPlaceError
+from shardforge.backup.ownership import ForeignDestinationError, is_owner
 from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
 from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, is_relisting_due, pause_after, pruned_before
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
@@ -168,7 +168,7 @@ class Series:
                     archive, backup, survey = await self._watched()
                 except DatabaseError as error:
                     self._failures += 1
-                    since, is_lasting = self._now(), isinstance(error, ForeignPlaceError)
+                    since, is_lasting = self._now(), isinstance(error, ForeignDestinationError)
                     self._listener.failed(error, pause_after(self._terms, self._failures, is_lasting=is_lasting))
                     _answer(wishes, error)
                     if isinstance(error, StorageError) and self._archive and self._terms.keep and not self._is_resting:
@@ -236,7 +236,7 @@ class Series:
             return known
         try:
             archive = await self._open_archive()
-        except NoPlaceError as error:
+        except NoDestinationError as error:
             if known is not None and await known.revive():
                 return known
             raise self._not_the_place(error.message) from error

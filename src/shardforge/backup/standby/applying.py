@@ -22,7 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.backup.archive import Archive, Backup, chain
-from shardforge.backup.by_workers import FileLanding
+from shardforge.backup.by_workers import FileIngest
 from shardforge.backup.plan import PLANS_PREFIX, Plan
 from shardforge.backup.recovery import BLOCKS_BYTES
 from shardforge.backup.standby import access_rules
@@ -66,7 +66,7 @@ from shardforge.sql.catalog.sharing.publisher import outcome_of
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
@@ -98,7 +98,7 @@ class Applier:
         self._history = instance.store.history
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
-        self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
+        self._landing = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
 
     async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
         """Advance the standby from its record to the step's timestamp.
@@ -123,7 +123,7 @@ class Applier:
         if self._landing.is_worth_files(step.backup.size):
             tables, read = await unreadable_tables(self._catalog, definitions)
             plan = plan_of(tables)
-            keys = await run_preemptible(Keys, plan.tables, Numbers({}), read)
+            keys = await run_preemptible(Keys, plan.tables, OidMap({}), read)
             if any(map(keys.key, await changes.sample(keys.spans))):  # else they fill less than a block
                 record = await self._begin_ahead(record, step, tables, definitions)
                 await self._land(changes, plan, keys, record)
@@ -133,7 +133,7 @@ class Applier:
     async def _apply_first(self, state: State, record: Record, step: Step) -> None:
         definitions = await _gathered(_as_versions(state, _DEFINITIONS))
         plan = await run_preemptible(plan_of, tables_in(definitions))
-        keys = await run_preemptible(Keys, plan.tables, Numbers({}))
+        keys = await run_preemptible(Keys, plan.tables, OidMap({}))
         if record.stage is Stage.EMPTY:
             record = await self._begin_first(record, step, definitions)
         await self._land(state, plan, keys, record)

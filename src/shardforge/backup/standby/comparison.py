@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.txn.coordinator import Isolation
 
 COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
@@ -27,7 +27,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
     The rows of dropped tables are left to the purge. Rows that belong to no table are deleted, because a recovered
     shard may be ahead of the catalog.
     """
-    keys = await run_preemptible(Keys, plan_of(tables).tables, Numbers({}))
+    keys = await run_preemptible(Keys, plan_of(tables).tables, OidMap({}))
     going = await _going(catalog, tables)
 
     def wanted(rows: Rows) -> dict[bytes, bytes]:
@@ -69,6 +69,6 @@ async def _going(catalog: CatalogStore, staying: list[Table]) -> Keys:
     def keys() -> Keys:
         shown = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
         named = frozenset((storage_number(table), index.number) for table in each(staying) for index in table.indexes)
-        return Keys(plan_of([*shown, *hidden, *tables_in({LANDED: landed})]).tables, Numbers({}), named)
+        return Keys(plan_of([*shown, *hidden, *tables_in({LANDED: landed})]).tables, OidMap({}), named)
 
     return await run_preemptible(keys)

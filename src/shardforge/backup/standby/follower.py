@@ -16,6 +16,13 @@ from msgspec.structs import replace
 from shardforge.backup.archive import Archive, Survey, id_of
 from shardforge.backup.lineage import remembers
 from shardforge.backup.standby.applying import Applier
+from shardforge.backup.standby.failures import (
+    Damage,
+    Failures,
+    is_damaged,
+    is_of_the_place,
+    is_passing,
+)
 from shardforge.backup.standby.history import Doubt, own_doubt
 from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
@@ -23,13 +30,6 @@ from shardforge.backup.standby.sequences import further_positions
 from shardforge.backup.standby.source import OpenFollowed, answer_of, watched
 from shardforge.backup.standby.status import Activity
 from shardforge.backup.standby.steps import Step, is_at_its_goal, is_still_wanted, next_step
-from shardforge.backup.standby.troubles import (
-    Damage,
-    Failures,
-    is_damaged,
-    is_of_the_place,
-    is_passing,
-)
 from shardforge.backup.state import Changes, UnreadableError, Versions, shown
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, internal_error

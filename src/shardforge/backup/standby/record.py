@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.patience import patient
+from shardforge.backup.retries import patient
 from shardforge.backup.state import shown
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import QueryError

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from shardforge.backup.archive import Archive
-from shardforge.backup.place import Place, StoredPlace
+from shardforge.backup.destination import Destination, StoredDestination
 from shardforge.backup.threads import on_place_thread
 from shardforge.errors import DatabaseError, StorageError, unsupported
 from shardforge.scheduler.waiting import spawn
@@ -26,7 +26,9 @@ class SourceError(StorageError):
 
 async def open_source(place: str, key_file: str) -> Archive:
     """Open the archive in a folder or an object store. A thread checks the folder, as a file system may hang."""
-    return await Archive.open(await on_place_thread(lambda: StoredPlace(place)), Path(key_file) if key_file else None)
+    return await Archive.open(
+        await on_place_thread(lambda: StoredDestination(place)), Path(key_file) if key_file else None
+    )
 
 
 async def watched(
@@ -43,9 +45,9 @@ async def watched(
 
 
 class _Watched:
-    """The read-only `Place` wrapper that `watched` uses."""
+    """The read-only `Destination` wrapper that `watched` uses."""
 
-    def __init__(self, place: Place, is_hurried: Callable[[], bool], on_rows: Callable[[], None]) -> None:
+    def __init__(self, place: Destination, is_hurried: Callable[[], bool], on_rows: Callable[[], None]) -> None:
         self._on_rows = on_rows
         self._place = place
         self._is_hurried = is_hurried

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.sql.types.oids import BYTEA
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
@@ -53,7 +53,7 @@ async def remove_records(transaction: Transaction) -> None:
 async def take_records(transaction: Transaction, staging: Table) -> None:
     """Write the staged records, and leave the staging table to the purge."""
     coordinator = transaction.coordinator
-    as_records = Keys([(staging, RECORDS)], Numbers({}))
+    as_records = Keys([(staging, RECORDS)], OidMap({}))
     async with aclosing(_rows(coordinator, staging)) as chunks:
         async for rows in chunks:
             transaction.put_all(as_records(rows), ())

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from shardforge.cluster.goal import nodes_of, voters_of
 from shardforge.cluster.health import SILENT, GroupState, Health, Problems, ReplicaState
 from shardforge.cluster.leaders import Transfer
-from shardforge.cluster.liveness import Liveness, Sight
+from shardforge.cluster.liveness import Liveness, LivenessSnapshot
 from shardforge.cluster.members import (
     ACTIVE,
     DRAINING,
@@ -34,7 +34,7 @@ from shardforge.cluster.members import (
 )
 from shardforge.cluster.names import label, named
 from shardforge.cluster.placement import View
-from shardforge.cluster.plan import History, Settings, plan_of
+from shardforge.cluster.plan import MoveTracker, Settings, plan_of
 from shardforge.cluster.usage import Usage
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
@@ -42,7 +42,7 @@ from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.agent import REPORT, NodeAgent
 from shardforge.node.controller.merges import ShardMerger
-from shardforge.node.controller.overview import ShardSight, essence, overview
+from shardforge.node.controller.overview import ShardOverview, essence, overview
 from shardforge.node.controller.replacement import ReplicaReplacer
 from shardforge.node.controller.replicas import ReplicaKeeper
 from shardforge.node.controller.shard_map import ShardMap
@@ -56,7 +56,7 @@ from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.replica.replica import Replica
 from shardforge.storage.open_files import REMEDY, no_room
 from shardforge.storage.space import Pressure
@@ -98,7 +98,7 @@ class ClusterController:
         host, stored = store.host, ControllerRows(store, clock)
         self._live = live
         self.events, self.event = peering.events, peering.record_event
-        self.history = History(settings.rest_seconds)
+        self.history = MoveTracker(settings.rest_seconds)
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
         self.tasks = self.map.tasks  # all components stop together
         self.moves = ShardMoves(self, host.node, leaders)
@@ -135,7 +135,7 @@ class ClusterController:
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
-        self.lull = Lull(BALANCE_SECONDS + 2 * ROUND_SECONDS)
+        self.lull = IdleSkipper(BALANCE_SECONDS + 2 * ROUND_SECONDS)
         self._lulled = False
         """Whether the last round skipped planning because the cluster was idle."""
         host.listen(self._on_change)
@@ -290,7 +290,7 @@ class ClusterController:
         """When each of the other nodes last responded."""
         return self.liveness.heard_at
 
-    def sight(self) -> Sight:
+    def sight(self) -> LivenessSnapshot:
         """The current liveness of the members."""
         return self.liveness.sight((member.id for member in present(self.members)), self.now())
 
@@ -310,7 +310,7 @@ class ClusterController:
         found = {node for node, report in self.reports.items() if report.pressure >= Pressure.FULL}
         return found | ({self._host.node} if self._host.space.pressure is Pressure.FULL else set())
 
-    def _look_for_room(self, sights: Iterable[ShardSight]) -> None:
+    def _look_for_room(self, sights: Iterable[ShardOverview]) -> None:
         """Reject writes that add data while any shard lacks a majority of voters with free disk space."""
         full = self._full()
         self._authority.lacks_space = self._host.lacks_space() or any(
@@ -430,7 +430,7 @@ class ClusterController:
     def _told(self) -> dict[NodeId, NodeReport]:
         return {**self.reports, self._host.node: self._peering.report()}
 
-    def shards(self) -> list[ShardSight]:
+    def shards(self) -> list[ShardOverview]:
         """Every shard for which there is a report."""
         return overview(self.map.shards, self._told(), self.usage, self.health.problems)
 
@@ -439,7 +439,7 @@ class ClusterController:
         said = [one for report in self._told().values() for one in report.shards if one.shard == shard and one.lead]
         return max(said, key=lambda one: one.term).lead if said else None
 
-    def sight_of(self, shard: ShardId) -> ShardSight:
+    def sight_of(self, shard: ShardId) -> ShardOverview:
         """Return one shard. Raises QueryError 42704, or ConsensusError if it has not been reported yet."""
         self.map.find(shard)
         for sight in self.shards():
@@ -521,7 +521,7 @@ class ClusterController:
         for clause in self._troubles.news_since(before):
             self.event(clause)
 
-    def _look_after(self, sights: Iterable[ShardSight], told: Mapping[NodeId, NodeReport], now: float) -> None:
+    def _look_after(self, sights: Iterable[ShardOverview], told: Mapping[NodeId, NodeReport], now: float) -> None:
         """Check the health of all replicas, and record changes as events."""
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
@@ -545,7 +545,7 @@ class ClusterController:
             for what in report.repaired[known:]:
                 self.event(f"node {node}: {what}")
 
-    async def _tend(self, sights: Mapping[ShardId, ShardSight], steady: Mapping[ShardId, ShardSight]) -> None:
+    async def _tend(self, sights: Mapping[ShardId, ShardOverview], steady: Mapping[ShardId, ShardOverview]) -> None:
         """Have nodes create their missing replicas, and delete those that `steady` or merged shards do not need."""
         holdings, ended = self._holdings(), self.map.heirs
         await self._keeper.make_missing([sight for shard, sight in sights.items() if shard not in ended], holdings)
@@ -572,7 +572,7 @@ class ClusterController:
         }
         return others | {self._host.node: {*(replica.id for replica in self._host.replicas), *self._host.lost}}
 
-    async def _let_leave(self, sights: Mapping[ShardId, ShardSight]) -> None:
+    async def _let_leave(self, sights: Mapping[ShardId, ShardOverview]) -> None:
         """Mark a draining node as left once no shard needs it and it has deleted its replicas.
 
         The first process of a machine leaves last, because the whole machine stops with it.

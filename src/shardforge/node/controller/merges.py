@@ -12,7 +12,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.host import Host
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.storage.space import Space
 from shardforge.txn.shards.shardmap import sticky_of
 
@@ -35,7 +35,7 @@ class ShardMerger:
         self._host = host
         self._controller = controller
         self._clock = clock
-        self._lull = Lull()
+        self._lull = IdleSkipper()
         self._small_since: dict[Neighbours, float] = {}
         self._attempts: dict[Neighbours, int] = {}
 

@@ -15,7 +15,7 @@ from shardforge.raft.messages import ConfState
 from shardforge.shard.state.descriptor import ShardDescriptor
 
 
-class ShardSight(NamedTuple):
+class ShardOverview(NamedTuple):
     """The controller's current view of one shard."""
 
     descriptor: ShardDescriptor
@@ -49,7 +49,7 @@ class ShardSight(NamedTuple):
 
 def overview(
     shards: Iterable[ShardDescriptor], reports: Mapping[NodeId, NodeReport], usage: Usage, problems: Problems
-) -> list[ShardSight]:
+) -> list[ShardOverview]:
     """Build a view of each reported shard from its newest leader, or else from the replica that has applied most."""
     told: dict[ShardId, list[tuple[NodeId, ShardReport]]] = {}
     for node, report in reports.items():
@@ -65,7 +65,7 @@ def overview(
             state = ShardState(shard.id, best.members, leader, best.bytes, rate, own_share, user, best.occupied, unwell)
             state = state._replace(copied_bytes=sum(one.copied_bytes for _, one in said))
             log = best.term, best.applied, best.last, best.match
-            found.append(ShardSight(shard, state, *log, best.changing or not leader, best.tidying, best.use))
+            found.append(ShardOverview(shard, state, *log, best.changing or not leader, best.tidying, best.use))
     return found
 
 

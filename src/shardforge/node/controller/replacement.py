@@ -19,7 +19,7 @@ from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.placement import View
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.shard_leaders import ShardLeaders
 
 type Damaged = Mapping[NodeId, Mapping[ShardId, str]]
@@ -28,7 +28,7 @@ type Damaged = Mapping[NodeId, Mapping[ShardId, str]]
 log = logging.getLogger("shardforge.cluster")
 
 
-class Supervisor(Protocol):
+class ReplacementHost(Protocol):
     """The part of the controller that the replacement of replicas needs."""
 
     def event(self, text: str) -> object:
@@ -43,14 +43,14 @@ class Supervisor(Protocol):
 class ReplicaReplacer:
     """Replaces damaged replicas for one controller."""
 
-    def __init__(self, supervisor: Supervisor, leaders: ShardLeaders) -> None:
+    def __init__(self, supervisor: ReplacementHost, leaders: ShardLeaders) -> None:
         self._supervisor = supervisor
         self._leaders = leaders
 
     async def tick(
         self,
         view: View,
-        sights: Mapping[ShardId, ShardSight],
+        sights: Mapping[ShardId, ShardOverview],
         damaged: Damaged,
         working: Mapping[ShardId, Collection[NodeId]],
     ) -> set[ShardId]:
@@ -78,7 +78,7 @@ class ReplicaReplacer:
         return mended
 
     async def _step(
-        self, shard: ShardSight, leader: NodeId, reasons: Mapping[NodeId, str], working: set[NodeId]
+        self, shard: ShardOverview, leader: NodeId, reasons: Mapping[NodeId, str], working: set[NodeId]
     ) -> None:
         """Make an intact replica the leader, then remove a corrupt one. If none is intact, none is removed."""
         number, whole = shard.descriptor.id, working - reasons.keys()

@@ -16,7 +16,7 @@ from shardforge.cluster.placement import View
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import CREATE, DROP
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.reports import Drop
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.raft.confchange import ChangeKind, ConfChange
@@ -51,7 +51,7 @@ class ReplicaKeeper:
         self._blocked: set[tuple[ShardId, NodeId]] = set()
         """The surplus replicas that are retained because of a corrupt leader, and for which an event was recorded."""
 
-    async def step(self, goals: Iterable[tuple[ShardSight, Goal]], view: View, now: float) -> bool:
+    async def step(self, goals: Iterable[tuple[ShardOverview, Goal]], view: View, now: float) -> bool:
         """Take each shard's next step toward its goal, concurrently. Returns whether any step was taken."""
         self._taken = {shard: taken for shard, taken in self._taken.items() if now - taken[1] < REPEAT_SECONDS}
         steps = []
@@ -63,7 +63,7 @@ class ReplicaKeeper:
                 steps.append(self._take(shard, shard.leader, step))
         return any(await asyncio.gather(*steps))
 
-    async def _take(self, sight: ShardSight, leader: NodeId, step: Step) -> bool:
+    async def _take(self, sight: ShardOverview, leader: NodeId, step: Step) -> bool:
         shard = sight.descriptor
         try:
             for node in step.create:
@@ -78,7 +78,7 @@ class ReplicaKeeper:
     async def _create(self, descriptor: ShardDescriptor, node: NodeId) -> None:
         await self._calls.to(node, CREATE, [replace(descriptor, voters=())])
 
-    async def make_missing(self, sights: Iterable[ShardSight], holdings: Mapping[NodeId, set[ShardId]]) -> None:
+    async def make_missing(self, sights: Iterable[ShardOverview], holdings: Mapping[NodeId, set[ShardId]]) -> None:
         """Have members create replicas that they lack because they received the parent shard's state after a split."""
         for sight in sights:
             for node in sorted(sight.nodes):
@@ -89,7 +89,11 @@ class ReplicaKeeper:
                         log.debug("node %d has no shard %d yet: %s", node, sight.descriptor.id, error)
 
     async def remove_spare(
-        self, node: NodeId, held: set[ShardId], sights: Mapping[ShardId, ShardSight], heirs: Mapping[ShardId, ShardId]
+        self,
+        node: NodeId,
+        held: set[ShardId],
+        sights: Mapping[ShardId, ShardOverview],
+        heirs: Mapping[ShardId, ShardId],
     ) -> set[ShardId]:
         """Have a node delete the replicas that were removed from their groups, and those of merged shards.
 
@@ -106,7 +110,7 @@ class ReplicaKeeper:
                 return set()
         return {drop.shard for drop in gone}
 
-    async def _spare(self, shard: ShardSight, node: NodeId) -> Drop | None:
+    async def _spare(self, shard: ShardOverview, node: NodeId) -> Drop | None:
         """Return the request to delete a replica, if its group's leader confirms that the node is not a member."""
         members = shard.members
         if shard.leader is None or members.voters_outgoing or node in nodes_of(members):

@@ -30,7 +30,7 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.client.client import ShardClient
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.replica.merge_copy import Page
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Seal
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
@@ -68,7 +68,7 @@ class ShardMap:
         self._writing = asyncio.Lock()
         self._working: dict[ShardId, asyncio.Task[Any]] = {}
         self.tasks = Tasks()
-        self._lull = Lull()
+        self._lull = IdleSkipper()
         self._listed: tuple[int, list[ShardDescriptor]] = (0, [])
         """A cache of the known shards, with the router generation that it is from."""
 

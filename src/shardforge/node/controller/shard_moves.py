@@ -1,7 +1,7 @@
 """Runs operator-requested replica moves, and leadership transfers.
 
-Requested moves start in the controller's rounds, under the same concurrency limit as automatic ones (`plan.History`).
-They are lost when the controller changes.
+Requested moves start in the controller's rounds, under the same concurrency limit as automatic ones
+(`plan.MoveTracker`). They are lost when the controller changes.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from shardforge.cluster.byhand import check_move, scattering
 from shardforge.cluster.events import Event
 from shardforge.cluster.leaders import Transfer
+from shardforge.cluster.manual_moves import check_move, scattering
 from shardforge.cluster.placement import Move
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.scheduler.waiting import shielded
 
@@ -81,7 +81,7 @@ class ShardMoves:
         controller.wake()
         return len(moves), len(transfers)
 
-    def tick(self, sights: Mapping[ShardId, ShardSight]) -> None:
+    def tick(self, sights: Mapping[ShardId, ShardOverview]) -> None:
         """Notify the callers whose moves have ended."""
         on_their_way = self._controller.history.moving()
         for move in [move for move in self._asked if move.shard not in on_their_way]:

@@ -20,12 +20,12 @@ from shardforge.cluster.splitpoint import before_filling
 from shardforge.cluster.work import is_beyond, overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.node.controller.overview import ShardSight
+from shardforge.node.controller.overview import ShardOverview
 from shardforge.node.shard_leaders import CUT, FORECAST, SURVEY
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.shard.host.rest import Lull
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.storage.open_files import no_room
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class ShardSplitter:
         self._controller = controller
         self._map = controller.map
         self._clock = clock
-        self._lull = Lull()
+        self._lull = IdleSkipper()
         self._busy: dict[ShardId, int] = {}
         """The number of rounds for which each shard has been overloaded."""
         self._rests: dict[ShardId, float] = {}
@@ -119,10 +119,10 @@ class ShardSplitter:
         """The size that a merged shard must stay far below. Raising the configured size takes effect immediately."""
         return min(self._size_limit(), self._lowest_limit)
 
-    def _first_too_large(self, limit: int) -> ShardSight | None:
+    def _first_too_large(self, limit: int) -> ShardOverview | None:
         return next((sight for sight in self._controller.shards() if self._too_large(sight, limit)), None)
 
-    def _too_large(self, sight: ShardSight, limit: int) -> bool:
+    def _too_large(self, sight: ShardOverview, limit: int) -> bool:
         shard, size = sight.state.id, sight.state.size_bytes
         if (
             shard == META_SHARD

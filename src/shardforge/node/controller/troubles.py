@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from shardforge.cluster.links import Link, in_words
-from shardforge.cluster.liveness import Sight
+from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.sickness import Cause, Symptom
 from shardforge.ids import NodeId
 
@@ -25,10 +25,10 @@ class Troubles(NamedTuple):
         slow = {node: one for node, one in self.sick.items() if one.cause is Cause.DISK and not one.is_over}
         return frozenset(node for node, one in slow.items() if one.milliseconds > 1000 * seconds)
 
-    def for_placement(self, sight: Sight, down_after: float) -> Sight:
+    def for_placement(self, sight: LivenessSnapshot, down_after: float) -> LivenessSnapshot:
         """Treat a node whose disk has hung for `down_after` as down, because it stores no more than a dead one."""
         hung = self.slow_disks(down_after)
-        return Sight(sight.alive - hung, sight.silent | hung, sight.down | hung)
+        return LivenessSnapshot(sight.alive - hung, sight.silent | hung, sight.down | hung)
 
     def news_since(self, before: Troubles) -> list[str]:
         """Describe the problems that have started, changed or ended since `before`."""

@@ -30,7 +30,7 @@ from shardforge.node.membership.join import JOIN, Admission, JoinRequest, key_ne
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
@@ -77,9 +77,9 @@ class AdmissionService:
         from_here = replace(invitation, member=self._address(), cluster_id=self._identity.cluster_id)
         return await invite(self._network, from_here, key.secret)
 
-    async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
+    async def on_stranger(self, standing: TrustLevel, body: bytes) -> bytes:
         """Handle a join request from a node that is not a member yet."""
-        request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
+        request = replace(unpack(body, JoinRequest), proven=standing >= TrustLevel.PROVEN)
         if request.proven and request.machine == self._identity.node_id:
             request = replace(request, address=_on_host_of(self._address(), request.address))
         if not request.proven and self._security.require_cluster_key and self._is_closed_here(request):
@@ -87,7 +87,7 @@ class AdmissionService:
         before = self._keyring.key
         admission = await self._peering.calls.to_controller(JOIN, request)
         # Do not send a secret in the clear that the node has already proved. During a rotation it needs the second one.
-        if standing is Standing.PROVEN and admission.key.accepted == before.accepted == (before.secret,):
+        if standing is TrustLevel.PROVEN and admission.key.accepted == before.accepted == (before.secret,):
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
 

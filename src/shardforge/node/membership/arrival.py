@@ -23,7 +23,7 @@ from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack
 from shardforge.server.peer.network import KEY_HINT
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.server.peer.outgoing import BACKOFF as REDIALLING
 from shardforge.storage.layout import NodeIdentity
 
@@ -70,9 +70,9 @@ class Arrival:
         claims, invited = network.claims, self._invitations.are_taken
         return Presence(self._run, seeds, observer, *ids, members, claims.own, invited, claims.born_us)
 
-    async def _on_who(self, standing: Standing, _body: bytes) -> bytes:
+    async def _on_who(self, standing: TrustLevel, _body: bytes) -> bytes:
         """Describe this node. Only founders compare seed lists, so a member hides its list from unknown callers."""
-        is_hidden = standing is Standing.UNKNOWN and bool(self._network.cluster_id)
+        is_hidden = standing is TrustLevel.UNKNOWN and bool(self._network.cluster_id)
         return pack(self._presence([] if is_hidden else self._seeds))
 
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:

@@ -28,7 +28,7 @@ from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.scheduler.waiting import shielded
 from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.network import KEY_HINT
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.storage.layout import NodeIdentity
 from shardforge.versions import ClusterVersion
 
@@ -119,7 +119,7 @@ class Invitations:
                 attempt.set_result(None)
                 return identity
 
-    async def _on_invitation(self, standing: Standing, body: bytes) -> bytes:
+    async def _on_invitation(self, standing: TrustLevel, body: bytes) -> bytes:
         invitation = unpack(body, Invitation)
         self._check(standing, invitation)
         async with self._answering:
@@ -138,9 +138,9 @@ class Invitations:
         is_same = (invitation.cluster_id, invitation.token) == (accepted.cluster_id, accepted.token)
         return is_same and invitation.node in (0, self._local.id)
 
-    def _check(self, standing: Standing, invitation: Invitation) -> None:
+    def _check(self, standing: TrustLevel, invitation: Invitation) -> None:
         cluster, secret, address = self._config.cluster, self._local.key.secret, invitation.address
-        if secret and self._config.security.require_cluster_key and standing is not Standing.CERTIFIED:
+        if secret and self._config.security.require_cluster_key and standing is not TrustLevel.CERTIFIED:
             expected = invitation.signed(secret, self._local.network.claims.run)
             if not hmac.compare_digest(invitation.signature, expected.signature):
                 raise NetworkError(f"the node at {address} has another cluster key", "28000", hint=KEY_HINT)

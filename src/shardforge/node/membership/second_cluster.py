@@ -24,7 +24,7 @@ from shardforge.node.membership.takeover import Claimant
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.server.peer.endpoint import Endpoint
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 
 QUIET_NS: Final = 20 * 10**9
 """The calls are considered over after this long without one. Members redial much sooner."""
@@ -46,7 +46,7 @@ class ForeignCalls:
         self._peering = peering
         self._clock = clock
         # A node without a configured key or certificate can check only that the caller would be its superuser anyway.
-        self._least = Standing.PROVEN if security.cluster_key_file or security.tls_ca else Standing.TRUSTED
+        self._least = TrustLevel.PROVEN if security.cluster_key_file or security.tls_ca else TrustLevel.TRUSTED
         self._founder = claimant.has_founded
         self._has_founded_here = claimant.has_founded and not claimant.has_moved
         self._start_job = start_job

@@ -84,11 +84,11 @@ async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
 
 
 async def _archive(destination: str, key: bytes, *, create: bool = False) -> Archive:
-    from shardforge.backup.place import StoredPlace  # few nodes need its library
+    from shardforge.backup.destination import StoredDestination  # few nodes need its library
 
     if not destination:
         raise QueryError("a backup call requires a destination", "22023")
-    return await Archive.open(StoredPlace(destination, create=create), key or None, create=create)
+    return await Archive.open(StoredDestination(destination, create=create), key or None, create=create)
 
 
 def _told(backup: Backup) -> pb.Backup:

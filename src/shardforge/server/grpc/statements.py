@@ -21,7 +21,7 @@ from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.transaction.commit_key import is_failed_repetition
-from shardforge.sql.session.transaction.repetition import repeated
+from shardforge.sql.session.transaction.retry import repeated
 from shardforge.sql.types.encodings import UTF8
 from shardforge.unpatched import perf_counter
 from shardforge.v1 import database_pb2 as pb

@@ -17,7 +17,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import CallHandler, Network
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.incoming import Handlers, OperatorWatch, StrangerHandler, unknown
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST, ClusterVersion
 
@@ -55,7 +55,7 @@ class Endpoint(Network):
         """Returns whether a caller without a key is nevertheless trusted as an operator."""
         self.callers: set[str] = set()
         """The addresses of the first members, of any cluster, that have dialled this node."""
-        self.foreign_callers: dict[str, tuple[str, Standing]] = {}
+        self.foreign_callers: dict[str, tuple[str, TrustLevel]] = {}
         """The cluster id and the standing of members of other clusters that have dialled this node, by address."""
         self.last_foreign_caller = ""
         """The address of the latest such caller, even if it was unauthenticated."""
@@ -72,10 +72,10 @@ class Endpoint(Network):
         """Use this cluster key from now on."""
         self._key = key
 
-    def note_foreign(self, address: str, cluster_id: str, standing: Standing) -> None:
+    def note_foreign(self, address: str, cluster_id: str, standing: TrustLevel) -> None:
         """Record that a member of another cluster has dialled this node."""
         self.last_foreign_caller = address
-        if standing is not Standing.UNKNOWN and len(self.foreign_callers) < CALLERS_MAX:
+        if standing is not TrustLevel.UNKNOWN and len(self.foreign_callers) < CALLERS_MAX:
             self.foreign_callers[address] = cluster_id, standing
 
     def take_frame(self, node: NodeId, frame: bytes) -> None:
@@ -114,8 +114,8 @@ class Endpoint(Network):
     def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
         """Serve a method for processes that authenticate like members, whether or not they hold a node id."""
 
-        async def checked(standing: Standing, body: bytes) -> bytes:
-            if self._key.required and standing < Standing.PROVEN:
+        async def checked(standing: TrustLevel, body: bytes) -> bytes:
+            if self._key.required and standing < TrustLevel.PROVEN:
                 raise NetworkError(f'"{method}" is only for nodes of the cluster', "42501")
             return await handler(body)
 
@@ -124,8 +124,8 @@ class Endpoint(Network):
     def open_to_operators(self, method: str, watch: OperatorWatch) -> None:
         """Also serve a members' method to commands that have the key or a certificate, or that are trusted."""
 
-        async def handler(standing: Standing, body: bytes) -> bytes:
-            if standing is Standing.UNKNOWN:
+        async def handler(standing: TrustLevel, body: bytes) -> bytes:
+            if standing is TrustLevel.UNKNOWN:
                 hint = "Give a superuser's password in PGPASSWORD, or a node's --config or --certs."
                 raise NetworkError(f'"{method}" is only for operators', "42501", hint=hint)
             return await self.operate(method, body)

@@ -22,7 +22,7 @@ from shardforge.server.peer import frames
 from shardforge.server.peer.codec import HELLO_BYTES_MAX
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
-from shardforge.server.peer.opening import Standing
+from shardforge.server.peer.opening import TrustLevel
 
 WAITING_MAX = 8192
 """The maximum number of calls from one node that may be in progress."""
@@ -31,8 +31,8 @@ UNREAD_BYTES_MAX = 64 * 1024 * 1024
 CALL_BYTES = 8 * 1024
 """The memory of a call in progress, excluding its body."""
 
-StrangerHandler = Callable[[Standing, bytes], Awaitable[bytes]]
-OperatorWatch = Callable[[str, Standing, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
+StrangerHandler = Callable[[TrustLevel, bytes], Awaitable[bytes]]
+OperatorWatch = Callable[[str, TrustLevel, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
 """Wraps a call, given its method, the caller's standing and address, and the work. Returns the response."""
 
 log = logging.getLogger("shardforge.peer")
@@ -76,7 +76,7 @@ class Incoming(asyncio.Protocol):
         handlers: Handlers,
         take: Callable[[NodeId, bytes], None],
         lost: Callable[[Incoming], None],
-        standing: Standing,
+        standing: TrustLevel,
         ticket: Ticket,
         *,
         stranger: bool,
@@ -95,7 +95,7 @@ class Incoming(asyncio.Protocol):
         self._stranger = stranger
         self._reader = FrameReader(HELLO_BYTES_MAX) if stranger else FrameReader()
         self._ticket = ticket
-        self._is_anonymous = stranger and standing is Standing.UNKNOWN
+        self._is_anonymous = stranger and standing is TrustLevel.UNKNOWN
         """Whether the caller is unauthenticated. It then stays in the lobby."""
         self._received = 0
         """The bytes received since the caller last had no call in progress."""
@@ -179,8 +179,8 @@ class Incoming(asyncio.Protocol):
     async def _answer_stranger(self, handler: StrangerHandler, method: bytes, body: bytes) -> bytes:
         address = self.transport.get_extra_info("peername") or ("", 0)
         standing, trusts = self.standing, self._handlers.late_trust.get(method)
-        if standing is Standing.UNKNOWN and trusts is not None and await trusts(self.transport):
-            standing = Standing.TRUSTED
+        if standing is TrustLevel.UNKNOWN and trusts is not None and await trusts(self.transport):
+            standing = TrustLevel.TRUSTED
         work, watch = partial(handler, standing, body), self._handlers.watches.get(method)
         return await (work() if watch is None else watch(method.decode(), standing, (address[0], address[1]), work))
 

@@ -35,8 +35,8 @@ from shardforge.server.peer.incoming import Incoming
 from shardforge.server.peer.opening import (
     Dialled,
     Handshake,
-    Standing,
     TlsMismatchError,
+    TrustLevel,
     answer,
     authenticated,
     dial,
@@ -91,10 +91,10 @@ class PeerNetwork(Endpoint):
         """Use this key from now on. If it is required, close the connections that proved another key or none."""
         super().use_key(key)
         if key.required:
-            for link in [link for link in self._incoming.values() if link.standing < Standing.PROVEN]:
+            for link in [link for link in self._incoming.values() if link.standing < TrustLevel.PROVEN]:
                 self._send_away(link)
             for link in [*self._incoming.values(), *self._strangers]:
-                if link.standing is Standing.PROVEN and link.secret not in key.accepted:
+                if link.standing is TrustLevel.PROVEN and link.secret not in key.accepted:
                     self._send_away(link)
 
     def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
@@ -103,7 +103,7 @@ class PeerNetwork(Endpoint):
         if not self._demands_tls:
             return
         for link in [*self._incoming.values(), *self._strangers]:
-            if link.standing is not Standing.CERTIFIED:
+            if link.standing is not TrustLevel.CERTIFIED:
                 self._send_away(link)
         for node in self._dialled_in_clear & self._peers.keys():
             self._peers[node].drop_link()
@@ -308,11 +308,11 @@ class PeerNetwork(Endpoint):
     async def _greet(self, handshake: Handshake) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
 
-        def judge(hello: Hello, standing: Standing, secret: str) -> Hello:
+        def judge(hello: Hello, standing: TrustLevel, secret: str) -> Hello:
             if hello.cluster_id and len(self.callers) < CALLERS_MAX and _is_address(hello.address):
                 self.callers.add(hello.address)
-            if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
-                standing = Standing.TRUSTED
+            if standing is TrustLevel.UNKNOWN and self.trusts(handshake.transport):
+                standing = TrustLevel.TRUSTED
             if self.cluster_id and hello.cluster_id not in ("", self.cluster_id) and _is_address(hello.address):
                 self.note_foreign(hello.address, hello.cluster_id, standing)
             self._judge(hello, standing)
@@ -337,15 +337,15 @@ class PeerNetwork(Endpoint):
             self._refusals.clear()
             self._peers[NodeId(theirs.node)].hurry()
 
-    def _judge(self, hello: Hello, standing: Standing) -> None:
+    def _judge(self, hello: Hello, standing: TrustLevel) -> None:
         lowest = self.cluster_version() if hello.cluster_id else OLDEST  # commands of the previous release still work
         codec.check_versions(Hello(self.cluster_id, self.node, lowest), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
-        if self.is_private and standing < Standing.PROVEN:
+        if self.is_private and standing < TrustLevel.PROVEN:
             hint = "Commands need the password of its connection string in PGPASSWORD."
             raise NetworkError("this node admits only the program that runs it", "42501", hint=hint)
-        if self._demands_tls and standing is not Standing.CERTIFIED:  # a reload happened meanwhile
+        if self._demands_tls and standing is not TrustLevel.CERTIFIED:  # a reload happened meanwhile
             raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
@@ -362,7 +362,7 @@ class PeerNetwork(Endpoint):
                 "08P01",
                 hint="Give each node its own node_id, and each its own address.",
             )
-        if hello.cluster_id and self._key.required and standing < Standing.PROVEN:
+        if hello.cluster_id and self._key.required and standing < TrustLevel.PROVEN:
             raise NetworkError(
                 f"node {hello.node} does not prove the cluster key to node {self.node}",
                 "28000",
@@ -378,7 +378,7 @@ class PeerNetwork(Endpoint):
         if self.connected(node) and self._runs[node] != hello.run:
             raise NetworkError(f"another process answers as node {node} at {self._peers[node].address}", "08006")
 
-    def _link(self, hello: Hello, standing: Standing, secret: str, ticket: Ticket) -> Incoming:
+    def _link(self, hello: Hello, standing: TrustLevel, secret: str, ticket: Ticket) -> Incoming:
         node, stranger = NodeId(hello.node), not hello.cluster_id
         link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, ticket, stranger=stranger)
         link.run, link.secret = hello.run, secret

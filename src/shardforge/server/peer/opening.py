@@ -39,7 +39,7 @@ UNREAD_BYTES_MAX = 256 * 1024
 NONCE_BYTES = 16
 
 
-class Standing(IntEnum):
+class TrustLevel(IntEnum):
     """The trust level of the other side of a connection."""
 
     UNKNOWN = 0
@@ -234,7 +234,7 @@ async def answer(
     tls: ssl.SSLContext | None,
     node: int,
     accepted: Callable[[], Sequence[str]],
-    judge: Callable[[Hello, Standing, str], Hello],
+    judge: Callable[[Hello, TrustLevel, str], Hello],
     *,
     mixed: bool,
 ) -> Hello:
@@ -256,8 +256,8 @@ async def answer(
             if theirs.nonce and accepted():
                 secret, proof = await _challenge(handshake, accepted, payload, node if theirs.cluster_id else 0)
         try:
-            by_key = Standing.PROVEN if proof else Standing.UNKNOWN
-            mine = judge(theirs, Standing.CERTIFIED if authenticated(handshake.transport) else by_key, secret)
+            by_key = TrustLevel.PROVEN if proof else TrustLevel.UNKNOWN
+            mine = judge(theirs, TrustLevel.CERTIFIED if authenticated(handshake.transport) else by_key, secret)
         except DatabaseError as error:
             handshake.transport.write(codec.refusal_frame(error))
             raise

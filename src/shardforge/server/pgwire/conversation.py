@@ -51,7 +51,7 @@ from shardforge.sql.session.fastpath.series import lock_series
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.results.parked import Parked
-from shardforge.sql.session.transaction.repetition import repeated
+from shardforge.sql.session.transaction.retry import repeated
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.row_locks import RowLocks
 from shardforge.unpatched import perf_counter

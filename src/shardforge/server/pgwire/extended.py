@@ -34,7 +34,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.transaction.control import check_failed_block
-from shardforge.sql.types.datetime.moments import may_name_now
+from shardforge.sql.types.datetime.relative_literals import may_name_now
 
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardforge.server.authentication import Attempt
-from shardforge.server.pgwire.kept import Kept
+from shardforge.server.pgwire.kept import PooledCalls
 from shardforge.sql.session.session import Session
 
 
@@ -21,5 +21,5 @@ class Greeting:
     session: Session
     replication: bool = False
     """Whether the client may send the commands of logical replication."""
-    kept: Kept | None = None
+    kept: PooledCalls | None = None
     """Set if the client is the Python API."""

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
-class Kept:
+class PooledCalls:
     """Tracks the calls of one pooled connection."""
 
     def __init__(self, sessions: Sessions, session: Session) -> None:

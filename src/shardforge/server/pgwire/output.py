@@ -26,7 +26,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
-    from shardforge.server.pgwire.kept import Kept
+    from shardforge.server.pgwire.kept import PooledCalls
     from shardforge.telemetry.counters import Telemetry
 
 _SEVERITIES = {
@@ -44,7 +44,7 @@ READY_BYTES: Final = 6
 class Output:
     """The output buffer of one connection. `drained` applies backpressure while the client is not reading."""
 
-    def __init__(self, session: Session, telemetry: Telemetry, kept: Kept | None) -> None:
+    def __init__(self, session: Session, telemetry: Telemetry, kept: PooledCalls | None) -> None:
         """`kept` is given for a connection of the Python client."""
         self._shapes = Shapes(session.settings, is_kept=kept is not None)
         self.kept = kept

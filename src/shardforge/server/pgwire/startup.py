@@ -16,7 +16,7 @@ from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.follower import follower_of
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
-from shardforge.server.pgwire.kept import Kept
+from shardforge.server.pgwire.kept import PooledCalls
 from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import unknown_verifier
@@ -93,7 +93,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     sessions.telemetry.connections_total += 1
     if sessions.config.monitoring.log_connections:
         log_login(attempt)
-    return Greeting(attempt, session, replication, Kept(sessions, session) if connection.is_kept else None)
+    return Greeting(attempt, session, replication, PooledCalls(sessions, session) if connection.is_kept else None)
 
 
 def _replicates(wanted: str, role: Role | None) -> bool:

@@ -31,7 +31,7 @@ from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
 from shardforge.telemetry.counters import SAMPLE_SECONDS
-from shardforge.telemetry.statement_metrics import Counted, Example, Identity
+from shardforge.telemetry.statement_metrics import Example, Identity, StatementStats
 from shardforge.txn.store import Store
 
 Json = dict[str, Any]
@@ -214,7 +214,7 @@ async def _awaited[T](work: Awaitable[T]) -> T:
     return await work
 
 
-async def _watched_statements(session: Session) -> Counted:
+async def _watched_statements(session: Session) -> StatementStats:
     counted = await session.statements.counted(session.may_watch)
     return counted._replace(statements=[one for one in counted.statements if one.identity.query_id])
 

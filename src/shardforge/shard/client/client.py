@@ -25,7 +25,7 @@ from shardforge.scheduler.waiting import Signal
 from shardforge.shard.calls.messages import Answer, Call, Location, Moved, MovedError, Working
 from shardforge.shard.calls.reads import Close
 from shardforge.shard.calls.replies import Awaited, Later, Reply
-from shardforge.shard.client.door import Door
+from shardforge.shard.client.local_access import LocalAccess
 from shardforge.shard.client.router import Router
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.host.host import Host
@@ -54,7 +54,12 @@ class Shard:
     """A handle to a shard under one leader's tenure, or a placeholder for a span with no known leader."""
 
     def __init__(
-        self, client: ShardClient, descriptor: ShardDescriptor, age: int, node: int = 0, local: Door | None = None
+        self,
+        client: ShardClient,
+        descriptor: ShardDescriptor,
+        age: int,
+        node: int = 0,
+        local: LocalAccess | None = None,
     ) -> None:
         self.id = descriptor.id
         self.descriptor = descriptor
@@ -346,7 +351,7 @@ class ShardClient:
 
     # ---- the map ---------------------------------------------------------------------------------
 
-    def learn(self, location: Location, local: Door | None = None) -> None:
+    def learn(self, location: Location, local: LocalAccess | None = None) -> None:
         """Record a leader's location in the map, unless a newer tenure is already known for its span."""
         span = location.descriptor.span
         if not location.tenure:

@@ -10,7 +10,7 @@ _LOOKS_BEFORE_FULL = 8
 """Each logged byte may take three on disk, so measuring after every eighth of the remaining space is early enough."""
 
 
-class Watch(Protocol):
+class DiskMonitor(Protocol):
     """Measures a real disk and manages its reserved space. `node/space.py` implements it."""
 
     async def look(self, *, refused: bool = False) -> None:
@@ -29,7 +29,7 @@ class NodeSpace:
         self.space = Space(Pressure.OK, 0, 0)
         """The last measurement. Its total is 0 if the node has no disk."""
         self.full = False
-        self.watch: Watch | None = None
+        self.watch: DiskMonitor | None = None
         self._until_look = 0
 
     def learn(self, space: Space, unwritten: int) -> None:

@@ -1,9 +1,9 @@
 """Runs all replicas of one node.
 
 host                opens, finds and closes replicas, and routes Raft messages to them
-clockwork           the single timer that ticks all replicas
+ticker              the single timer that ticks all replicas
 lease               checks whether a leader can serve reads without contacting its followers
-rest                detects an idle node, so that periodic work can be skipped
+idle                detects an idle node, so that periodic work can be skipped
 snapshot_service    serves replica snapshots to other nodes
 scrub               reads all files slowly, to detect corruption early
 reopen              reopens a replica that stopped on a disk error

@@ -17,17 +17,17 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.raft.conflicts import ConflictError
 from shardforge.raft.messages import HOST_MESSAGES, Message, MessageKind
-from shardforge.raft.surroundings import Surroundings
+from shardforge.raft.peer_conditions import PeerConditions
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.disk.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.disk.space import NodeSpace
-from shardforge.shard.host.clockwork import Clockwork
 from shardforge.shard.host.floors import Floor, admit
+from shardforge.shard.host.idle import LULL_SECONDS, IdleDetector, IdleSkipper, in_step
 from shardforge.shard.host.reopen import Reopener
-from shardforge.shard.host.rest import LULL_SECONDS, Lull, Rest, in_step
 from shardforge.shard.host.scrub import Scrub
-from shardforge.shard.host.snapshot_service import States
+from shardforge.shard.host.snapshot_service import SnapshotService
+from shardforge.shard.host.ticker import Ticker
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.replica.context import LogCounters, ReplicaContext, ReplicaOptions
@@ -37,7 +37,7 @@ from shardforge.shard.replica.passes import Passes
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.replica.sleep import Sleep
 from shardforge.shard.replica.turns import Turns
-from shardforge.shard.snapshot.fetch import Fetch, Pace
+from shardforge.shard.snapshot.fetch import Fetch, RateLimiter
 from shardforge.shard.snapshot.transfer import SnapshotCounters
 from shardforge.shard.state.descriptor import ShardDescriptor, tiles
 from shardforge.shard.transport.detours import Detours
@@ -124,21 +124,21 @@ class Host:
         """The shards whose corruption has been reported."""
         self._repairs_told = 0
         self.leases_asked = 0
-        self._rest = Rest(AT_REST_NS)
+        self._rest = IdleDetector(AT_REST_NS)
         self._unwritten = 0
-        self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # the sum can only fall while shards sleep
-        self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
+        self._unwritten_lull = IdleSkipper(longest_seconds=4 * LULL_SECONDS)  # the sum can only fall while shards sleep
+        self._replicas_lull = IdleSkipper(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
-        self.surroundings = surroundings = Surroundings(self.gate, self.timing.election_us - self.timing.promise_us)
+        self.surroundings = surroundings = PeerConditions(self.gate, self.timing.election_us - self.timing.promise_us)
         surroundings.promised_until_us = surroundings.assume_promise(
             clock.monotonic_ns() // 1000 + self.timing.promise_us
         )
         self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self._member_of)
-        self.clockwork = Clockwork(self, clock)
+        self.clockwork = Ticker(self, clock)
         self.cache_memory = CacheMemory(options.cache_bytes)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
-        self.fetch = Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate))
+        self.fetch = Fetch(network, blocking, clock, self.snapshots, RateLimiter(options.snapshot_rate))
         self._with = ReplicaContext(
             node,
             clock,
@@ -161,7 +161,7 @@ class Host:
             self.surroundings,
         )
         network.on_lost(self._on_lost)
-        States(network, clock, self.find, self.snapshots)
+        SnapshotService(network, clock, self.find, self.snapshots)
 
     # ---- the set of replicas ---------------------------------------------------------------------
 

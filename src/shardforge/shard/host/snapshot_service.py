@@ -24,7 +24,7 @@ from shardforge.shard.snapshot.transfer import (
 )
 
 
-class States:
+class SnapshotService:
     """Handles the snapshot transfer requests for one node's replicas."""
 
     def __init__(

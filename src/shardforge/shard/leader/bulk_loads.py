@@ -44,7 +44,7 @@ from shardforge.shard.state.command import (
     Resolve,
     Soil,
 )
-from shardforge.shard.state.dirt import common_prefix
+from shardforge.shard.state.dirty_prefixes import common_prefix
 from shardforge.shard.state.weights import size_of
 from shardforge.storage import neighbours
 from shardforge.storage.rocksdb.waits import rate_at

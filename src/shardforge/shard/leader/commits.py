@@ -30,7 +30,7 @@ from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.calls.commits import Decide, Decided, Inquire, OnePhaseCommit, Prewrite, Prewritten, Reads, Settle
 from shardforge.shard.calls.messages import DONE, Answer, Done, Handled, TxnCall
 from shardforge.shard.calls.replies import Later
-from shardforge.shard.client.door import LocalDecision
+from shardforge.shard.client.local_access import LocalDecision
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
 from shardforge.shard.leader.endings import announce

@@ -1,8 +1,8 @@
 """Decides when a shard's dirty key prefixes no longer contain garbage and can be forgotten.
 
-A shard tracks the prefixes of recently written keys in two generations (`shard/state/dirt.py`). A generation is clean
-once the garbage of all its commits has been collected, which the leader determines from its garbage queue and its
-sweeps. A mistake here cannot lose a row. It would only leave garbage that no later leader looks for.
+A shard tracks the prefixes of recently written keys in two generations (`shard/state/dirty_prefixes.py`). A generation
+is clean once the garbage of all its commits has been collected, which the leader determines from its garbage queue and
+its sweeps. A mistake here cannot lose a row. It would only leave garbage that no later leader looks for.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ retention.
 
 A `sweep` scans for garbage that is not queued: versions from before this node led the shard, versions replaced by very
 large transactions, and those of a queue that was dropped for being too long. It reads only the shard's dirty spans
-(`shard/state/dirt.py`).
+(`shard/state/dirty_prefixes.py`).
 
 Queue entries below the horizon are *ripe*. They are collected in key order with a single iterator. When there are many,
 a few are deferred as *stepping stones*, which break up long runs of RocksDB tombstones (`shard/leader/sweep.py`).

@@ -27,7 +27,7 @@ from shardforge.shard.calls.locks import FirstLocked, NextLocked
 from shardforge.shard.calls.messages import Answer, Call, Handled, Location, MovedError, TxnCall
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.calls.stored import Describe
-from shardforge.shard.client.door import Tenure
+from shardforge.shard.client.local_access import Tenure
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.leader import fragments

@@ -1,4 +1,4 @@
-"""Implements `Door`, the direct interface to a leader in this process. `shard/client/door.py` documents its methods.
+"""Implements `LocalAccess`, the direct interface to a leader in this process, which documents its methods.
 
 The transaction and SQL layers access a leader only through calls and this interface. This module also re-exports the
 few names from `shard/leader/` that they need.
@@ -12,7 +12,7 @@ from contextlib import suppress
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.calls.verdicts import Verdict
-from shardforge.shard.client.door import Door, LocalDecision
+from shardforge.shard.client.local_access import LocalAccess, LocalDecision
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
@@ -26,7 +26,7 @@ from shardforge.storage.newest_cache import Entry
 __all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "RUN_KEYS_MIN", "VERDICT_SECONDS", "Draft", "lost_locks"]
 
 
-class LocalLeader(Door):
+class LocalLeader(LocalAccess):
     """One tenure's interface for transactions in the same process."""
 
     def __init__(self, leader: Leader) -> None:

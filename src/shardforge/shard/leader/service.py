@@ -13,8 +13,8 @@ from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls.lone_changes import DECLINED
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.host.quarantine import quarantine_of
-from shardforge.shard.host.rest import Lull
 from shardforge.shard.leader import (
     bulk_loads,
     changes,
@@ -95,7 +95,7 @@ class Leaders:
         """The tasks of waiting calls. They outlive their tenure, so that their callers get a response."""
         self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
-        self._orphans_lull = Lull()
+        self._orphans_lull = IdleSkipper()
         self._former: dict[ShardId, NodeId] = {}
         """For each shard, the last other node that led it."""
         self._reshaping: list[ShardId] = []

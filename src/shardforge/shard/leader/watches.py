@@ -21,7 +21,7 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.calls.feeds import Pull, Pulled
-from shardforge.shard.client.door import Door
+from shardforge.shard.client.local_access import LocalAccess
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.locks.pending import Pending, PendingCommit
@@ -131,7 +131,7 @@ def _pending_in_spans(pending: Pending, call: Pull) -> list[PendingCommit]:
     ]
 
 
-def watch_of(leader: Leader | Door, node: NodeId, watcher: int) -> Watch | None:
+def watch_of(leader: Leader | LocalAccess, node: NodeId, watcher: int) -> Watch | None:
     """Return a watcher's watch at a leader, or None."""
     listeners = (leader if isinstance(leader, Leader) else cast("Leader", leader.applied)).listeners
     return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, watcher)), None)

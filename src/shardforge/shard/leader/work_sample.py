@@ -19,7 +19,7 @@ KEYS_MAX: Final = 64
 """A piece with more keys is represented by a random sample of this size."""
 
 
-class Piece(NamedTuple):
+class SampledRequest(NamedTuple):
     """One sampled unit of work: keys that were read or locked together, or one commit."""
 
     keys: list[bytes]
@@ -36,7 +36,7 @@ class WorkSample:
     def __init__(self) -> None:
         self._random = Random(1)  # fixed seed, so that simulator runs are deterministic
         self._seen = 0
-        self._kept: list[tuple[int, Piece]] = []
+        self._kept: list[tuple[int, SampledRequest]] = []
 
     def add_requests(self, keys: Sequence[bytes]) -> None:
         """Record keys that are read or locked."""
@@ -53,9 +53,9 @@ class WorkSample:
             return
         some = self._random.sample(keys, KEYS_MAX) if len(keys) > KEYS_MAX else keys
         held = None if locked is None else _sorted_rows(islice(locked, KEYS_MAX))
-        self._kept[place : place + 1] = [(self._seen, Piece(_sorted_rows(some), len(keys) / len(some), held))]
+        self._kept[place : place + 1] = [(self._seen, SampledRequest(_sorted_rows(some), len(keys) / len(some), held))]
 
-    def pieces(self) -> list[Piece]:
+    def pieces(self) -> list[SampledRequest]:
         """Return the sample, oldest piece first."""
         return [piece for _, piece in sorted(self._kept, key=lambda kept: kept[0])]
 

@@ -19,8 +19,8 @@ from shardforge.ids import NodeId
 from shardforge.raft.config import Config
 from shardforge.raft.log import limit_size
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
+from shardforge.raft.peer_conditions import COUNTED_US_MAX, FIRST_PROMISE_US, LONGER_US_MAX, PeerConditions
 from shardforge.raft.rawnode import RawNode
-from shardforge.raft.surroundings import COUNTED_US_MAX, FIRST_PROMISE_US, LONGER_US_MAX, Surroundings
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.state.command import Applied, applied_of, encode_applied
 from shardforge.storage import mvcc
@@ -231,7 +231,7 @@ def make_node(
     timing: Timing,
     randomness: random.Random,
     now_us: int,
-    surroundings: Surroundings,
+    surroundings: PeerConditions,
     *,
     is_new: bool,
 ) -> RawNode:

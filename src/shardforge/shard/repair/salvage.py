@@ -43,7 +43,7 @@ from shardforge.shard.state.command import (
 )
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor
-from shardforge.shard.state.dirt import dirt_of
+from shardforge.shard.state.dirty_prefixes import dirt_of
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.timeline.records import timeline_in
 from shardforge.storage import mvcc
@@ -55,7 +55,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.wal.format import unpack_entry
 from shardforge.storage.wal.log import RaftLog
 from shardforge.storage.wal.recovery import has_segments
-from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
+from shardforge.storage.wal.salvage import SalvagedLog, rewrite_log
 
 WRITES_KEPT: Final = 1000
 """The maximum number of writes of lost commits that are saved for operators."""

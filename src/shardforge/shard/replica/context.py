@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
-from shardforge.raft.surroundings import Surroundings
+from shardforge.raft.peer_conditions import PeerConditions
 from shardforge.shard.disk.space import NodeSpace
 from shardforge.shard.log.consensus import Timing
 from shardforge.shard.replica.passes import Passes
@@ -92,4 +92,4 @@ class ReplicaContext(NamedTuple):
     passes: Passes
     turns: Turns
     sleep: Sleep
-    surroundings: Surroundings
+    surroundings: PeerConditions

@@ -34,7 +34,7 @@ from shardforge.shard.state.application import Application, Prepared, nothing_pr
 from shardforge.shard.state.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.state.description import described, is_sealed
 from shardforge.shard.state.descriptor import ShardDescriptor
-from shardforge.shard.state.dirt import Dirt, dirt_of
+from shardforge.shard.state.dirty_prefixes import DirtyPrefixes, dirt_of
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.state.weights import are_ordinary, assembles
 from shardforge.storage import mvcc
@@ -126,7 +126,7 @@ class StateMachine:
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
         """A copy of `ledger.collected`. Every read checks it, and compiled code accesses this field faster."""
-        self.dirt: Dirt = dirt_of(self.engine)
+        self.dirt: DirtyPrefixes = dirt_of(self.engine)
         """The key prefixes under which the shard may contain garbage."""
 
     @property

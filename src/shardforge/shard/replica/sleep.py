@@ -21,7 +21,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Clock
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import Message, MessageKind
-from shardforge.raft.surroundings import Surroundings
+from shardforge.raft.peer_conditions import PeerConditions
 from shardforge.shard.log.consensus import Timing
 from shardforge.shard.transport.peers import Peers
 from shardforge.shard.transport.wire import decode, encode
@@ -68,7 +68,7 @@ class Sleep:
         peers: Peers,
         clock: Clock,
         timing: Timing,
-        surroundings: Surroundings,
+        surroundings: PeerConditions,
         find: Callable[[ShardId], GroupMember | None],
     ) -> None:
         self.led_since_us: dict[ShardId, int] = {}

@@ -51,7 +51,7 @@ _UNREADABLE = ("XX001", "58030")
 log = logging.getLogger("shardforge.shard")
 
 
-class Pace:
+class RateLimiter:
     """A shared rate limiter in bytes per second, which leaves capacity for clients. Times are monotonic."""
 
     def __init__(self, bytes_per_second: float) -> None:
@@ -82,7 +82,7 @@ class Fetch:
     """Pulls snapshots for the replicas of one node."""
 
     def __init__(
-        self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
+        self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: RateLimiter
     ) -> None:
         """All snapshots share the rate limit `pace`."""
         self.siblings: Collection[NodeId] = ()

@@ -5,7 +5,7 @@
     application     the effect of each command on the engine
     description     the span and epoch as stored in the engine
     ledger          the state that one leader passes on to the next through the log
-    dirt            the key prefixes that may contain garbage
+    dirty_prefixes  the key prefixes that may contain garbage
     terms           the recently applied terms, which prove that no commit was lost since an earlier state
     weights         the sizes of commands, and how large writes are split into several
     past_outcomes   the outcomes of commands that a replica has skipped

@@ -69,7 +69,7 @@ from shardforge.shard.state.command import (
 )
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
-from shardforge.shard.state.dirt import UNKNOWN, Dirt
+from shardforge.shard.state.dirty_prefixes import UNKNOWN, DirtyPrefixes
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
 from shardforge.shard.state.parcels import parcel_of, parcels_in, put_parcel
 from shardforge.storage import mvcc, neighbours
@@ -114,7 +114,7 @@ class Application:
         before: Applied = NOTHING_APPLIED,
         *,
         sealed: bool = False,
-        dirt: Dirt = UNKNOWN,
+        dirt: DirtyPrefixes = UNKNOWN,
     ) -> None:
         """`prepared` avoids reading intents from the engine. Its results must match the engine's contents."""
         self.shard = shard

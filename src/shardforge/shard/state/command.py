@@ -43,7 +43,7 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.shard.state.descriptor import Span
-from shardforge.shard.state.dirt import EVERYTHING
+from shardforge.shard.state.dirty_prefixes import EVERYTHING
 from shardforge.shard.state.ledger import Ledger, Roster
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader

@@ -54,7 +54,7 @@ FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
 _SALT = b"salt"
 
 
-class MemoryPlace:
+class MemoryDestination:
     """A place that no fault of the cluster reaches."""
 
     def __init__(self) -> None:
@@ -125,7 +125,7 @@ def memory_archive(key: bytes = b"") -> Archive:
     if key:
         codec = _steady_codec([Key(ORIGINAL, 1, key)])
         header = Header(FORMAT, "place", True, _SALT.hex(), codec.seal(b"shardforge", "place").hex())
-    return Archive(MemoryPlace(), header, codec, on_this_thread, lambda: str(next(tokens)), operator())
+    return Archive(MemoryDestination(), header, codec, on_this_thread, lambda: str(next(tokens)), operator())
 
 
 def _steady_codec(keys: Sequence[Key]) -> Codec:

@@ -24,7 +24,7 @@ from shardforge.ids import Timestamp
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sim import truth
 from shardforge.sim.clients import Client, ends_well, execute_all, rows_of, succeeds
-from shardforge.sim.workloads.backups import ACCOUNTS, FORGOTTEN, BackedUp, MemoryPlace, asked
+from shardforge.sim.workloads.backups import ACCOUNTS, FORGOTTEN, BackedUp, MemoryDestination, asked
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.session import Session
 
@@ -161,7 +161,7 @@ async def _pairs_at(archive: Archive, moment: Timestamp) -> list[tuple[bytes, by
 
 async def _with_damage(whole: Archive, random: Random) -> tuple[Archive, str]:
     """A copy in which one object is lost or has a flipped bit, and that object's name."""
-    place, names = MemoryPlace(), sorted(await whole.place.names())
+    place, names = MemoryDestination(), sorted(await whole.place.names())
     victim = random.choice([name for name in names if name.endswith((".sfb", "/manifest"))])
     for name in names:
         data = bytearray(await whole.place.get(name) or b"")

@@ -34,7 +34,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sim.clients import Client
-from shardforge.sim.workloads.backups import BackedUp, MemoryPlace, on_this_thread, operator
+from shardforge.sim.workloads.backups import BackedUp, MemoryDestination, on_this_thread, operator
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.store import Store
@@ -51,7 +51,7 @@ WAIT_SECONDS = 15.0
 _HEADER = Header(FORMAT, "place")
 
 
-class FlakyPlace(MemoryPlace):
+class FlakyDestination(MemoryDestination):
     """The place at `DESTINATION`. A request takes time, and a write arrives although its sender has stopped waiting."""
 
     def __init__(self, places: dict[str, Callable[[], Awaitable[Archive]]], random: Random) -> None:
@@ -76,7 +76,7 @@ class FlakyPlace(MemoryPlace):
 
     def steady_archive(self) -> Archive:
         """The same objects, without the faults."""
-        place = MemoryPlace()
+        place = MemoryDestination()
         place._objects = self._objects
         return Archive(place, _HEADER, Codec(), on_this_thread, process=operator())
 
@@ -147,7 +147,7 @@ class Scheduled(BackedUp):
 
     def __init__(self) -> None:
         super().__init__()
-        self._place: FlakyPlace | None = None
+        self._place: FlakyDestination | None = None
         self._wait_seconds = WAIT_SECONDS
         self._last_step_us = 0
         self._verdict: list[str] | None = None
@@ -155,7 +155,7 @@ class Scheduled(BackedUp):
     async def step(self, client: Client) -> None:
         """The first step sets the schedule."""
         if self._place is None:
-            self._place, self._time = FlakyPlace(client.places, client.random), client.time
+            self._place, self._time = FlakyDestination(client.places, client.random), client.time
             self._place.full_seconds = FULL_SECONDS
             self._archive = self._place.steady_archive()
             self._wait_seconds *= client.patience

@@ -24,7 +24,7 @@ from shardforge.node.standby import DEMOTE, FOLLOW, PROMOTE, TAKE_OVER
 from shardforge.rpc.calls import Method
 from shardforge.sim import truth
 from shardforge.sim.clients import Client, ends_well, execute_all, rows_of
-from shardforge.sim.workloads.scheduled import DESTINATION, END_SCHEDULE, FlakyPlace, set_schedule
+from shardforge.sim.workloads.scheduled import DESTINATION, END_SCHEDULE, FlakyDestination, set_schedule
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.sql.session.session import Session
 
@@ -112,7 +112,7 @@ class Standby:
         """The operator's one step lasts from `follow` to the end of the switch."""
         chance = client.random.random()
         if client.number == 0 and not self._is_promoted:
-            await self._operate(client, FlakyPlace(client.places, client.random))
+            await self._operate(client, FlakyDestination(client.places, client.random))
         elif client.number == 1:
             await client.attempt(partial(self._transact, client.random))
         elif chance < 0.2:
@@ -154,7 +154,7 @@ class Standby:
 
     # ---- the operator ----------------------------------------------------------------------------
 
-    async def _operate(self, primary: Client, place: FlakyPlace) -> None:
+    async def _operate(self, primary: Client, place: FlakyDestination) -> None:
         standby, random = primary.remote, primary.random
         await self._follow(primary, place)
         if random.random() < 0.4 and not self._may_be_called_off:
@@ -174,7 +174,7 @@ class Standby:
                 self.wrong.append("two clusters take writes")
         await primary.insist(_allow_writes)
 
-    async def _follow(self, primary: Client, place: FlakyPlace) -> None:
+    async def _follow(self, primary: Client, place: FlakyDestination) -> None:
         """Let the standby follow, while its delay changes, backups pause, and switches are called off."""
         standby, random = primary.remote, primary.random
         schedule = partial(set_schedule, 1, random.choice(("1d", "5s")))
@@ -199,7 +199,7 @@ class Standby:
             await asyncio.sleep(PAUSE_SECONDS)
             await standby.attempt(self._read)
 
-    async def _fail_over(self, primary: Client, place: FlakyPlace) -> None:
+    async def _fail_over(self, primary: Client, place: FlakyDestination) -> None:
         """Promote the standby at once, to a moment inside the last backup, or with all backups."""
         standby, random, chance = primary.remote, primary.random, primary.random.random()
         last = (await place.steady_archive().backups())[-1]

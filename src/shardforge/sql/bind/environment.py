@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
-from shardforge.sql.bind.meanings import Meanings
-from shardforge.sql.bind.rights import Needs
+from shardforge.sql.bind.meanings import Resolutions
+from shardforge.sql.bind.rights import RequiredPrivileges
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.host import SESSIONLESS
@@ -118,20 +118,20 @@ class BindEnvironment:
     """Whether casts of constants are preserved instead of folded, for text that is displayed to users."""
     postgresql_version: int = 0
     """The version that the database reports, for stored text that is bound without a catalog and then evaluated."""
-    meanings: Meanings | None = None
+    meanings: Resolutions | None = None
     """The binder records the meaning of each node here, unless this is None."""
     grouping_keys: set[int] | None = None
     """If not None, the binder adds the primary key constraints on which ungrouped columns functionally depend."""
     variables: Variables | None = None
     """Set while the body of a routine is bound."""
-    needs: Needs = field(default_factory=Needs)
+    needs: RequiredPrivileges = field(default_factory=RequiredPrivileges)
     secured: list[int] = field(default_factory=list)
     """The tables whose policies are being bound."""
     last_column: int = 0
     last_cte: int = 0
     """The last ids already in use, for when the result will be embedded in another statement."""
 
-    def for_definition(self, meanings: Meanings | None = None) -> BindEnvironment:
+    def for_definition(self, meanings: Resolutions | None = None) -> BindEnvironment:
         """A copy for binding a view, rule, policy or routine body only to resolve its names.
 
         The bound result must not be executed, because it has no row security policies. Those are applied when a

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from shardforge.sql.bind.definitions import Definition, definition_of
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem
-from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Visible
+from shardforge.sql.bind.scope import NO_RIGHT, NamespaceEntry, Node, RangeColumn
 from shardforge.sql.catalog.descriptors import RowType, fields_of
 
 
@@ -25,7 +25,7 @@ def name_columns(definition: Definition, row: RowType, columns: Sequence[RangeCo
     return [None if own is None else by_number[own.id] for _, own in definition.columns(row)]
 
 
-def known_row(definition: Definition, relation: RowType, row: Visible) -> Visible:
+def known_row(definition: Definition, relation: RowType, row: NamespaceEntry) -> NamespaceEntry:
     """`row` with its columns renamed to the definition's names."""
     if not definition.has_bindings:
         return row
@@ -55,11 +55,11 @@ def source_names(select: Node, below: RowType) -> tuple[str, list[str]]:
     return alias.get("aliasname", source["relname"]), definition_of(source).names_of(below, given)
 
 
-def source_row(select: Node, below: RowType, row: Visible) -> Visible:
+def source_row(select: Node, below: RowType, row: NamespaceEntry) -> NamespaceEntry:
     """A row of `below` as the query of a view or policy sees it. The user needs no privilege to read it."""
     alias, names = source_names(select, below)
     columns = [
         RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)
         for name, c in zip(names, (column for column in row.columns if not column.hidden), strict=True)
     ]
-    return Visible(alias, columns, row.item, row_type=row.row_type)
+    return NamespaceEntry(alias, columns, row.item, row_type=row.row_type)

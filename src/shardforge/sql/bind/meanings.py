@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from shardforge.sql.bind.expressions.resolution import FunctionCandidate
     from shardforge.sql.bind.query.from_items import RangeItem
-    from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Visible
+    from shardforge.sql.bind.scope import Fields, NamespaceEntry, Node, RangeColumn
     from shardforge.sql.bind.tree import ColumnId, Expression
 
 
 class Referent(NamedTuple):
     """A FROM item that a name refers to, and its column. A whole row and a system column have no `column`."""
 
-    visible: Visible
+    visible: NamespaceEntry
     column: RangeColumn | None
 
 
 @dataclass(slots=True)
-class Meanings:
+class Resolutions:
     """The binder's results. Keys are the id() of an unwrapped node: of `node["A_Expr"]`, not of `node`."""
 
     values: dict[int, Expression] = field(default_factory=dict)

@@ -36,7 +36,7 @@ FOR_SUPERUSERS: Final = {
 
 
 @dataclass(slots=True, eq=False)
-class Needs:
+class RequiredPrivileges:
     """The required privileges collected so far."""
 
     role: int = 0
@@ -76,7 +76,7 @@ class Needs:
         if not self._off:
             self._others[Need("n", oid, "U", role=self.role)] = None
 
-    def include(self, other: Needs) -> None:
+    def include(self, other: RequiredPrivileges) -> None:
         """Add the requirements of another statement that has been embedded in this one."""
         for key, columns in other._relations.items():
             self._relations.setdefault(key, set()).update(columns)

@@ -18,7 +18,7 @@ from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.known_columns import source_row
-from shardforge.sql.bind.scope import Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Scope
 from shardforge.sql.bind.tree import BoolOp, Const, Expression, RowTest
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import limited_by, policies_for
@@ -45,13 +45,13 @@ def limits(scope: Scope, table: Table) -> Access | None:
     return found
 
 
-def visible_rows(scope: Scope, table: Table, row: Visible, commands: str) -> list[Expression]:
+def visible_rows(scope: Scope, table: Table, row: NamespaceEntry, commands: str) -> list[Expression]:
     """The conditions that a row must satisfy to be read for all of these commands."""
     access = limits(scope, table)
     return [] if access is None else [_using(scope, table, row, access, command) for command in commands]
 
 
-def new_rows(scope: Scope, table: Table, row: Visible, command: str, *, returned: bool) -> tuple[RowTest, ...]:
+def new_rows(scope: Scope, table: Table, row: NamespaceEntry, command: str, *, returned: bool) -> tuple[RowTest, ...]:
     """The tests for a row stored by INSERT 'a' or UPDATE 'w'. With `returned`, it must be readable too."""
     access = limits(scope, table)
     if access is None:
@@ -62,7 +62,9 @@ def new_rows(scope: Scope, table: Table, row: Visible, command: str, *, returned
     return tuple(tests)
 
 
-def existing_row(scope: Scope, table: Table, row: Visible, command: str, who: str = "new") -> tuple[RowTest, ...]:
+def existing_row(
+    scope: Scope, table: Table, row: NamespaceEntry, command: str, who: str = "new"
+) -> tuple[RowTest, ...]:
     """The tests for an existing row that ON CONFLICT DO UPDATE or MERGE is about to change."""
     access = limits(scope, table)
     return () if access is None else tuple(_tests(scope, table, row, access, command, existing=True, who=who))
@@ -85,7 +87,7 @@ def names_columns(node: Any) -> bool:
     return isinstance(node, dict) and ("ColumnRef" in node or any(map(names_columns, node.values())))
 
 
-def _using(scope: Scope, table: Table, row: Visible, access: Access, command: str) -> Expression:
+def _using(scope: Scope, table: Table, row: NamespaceEntry, access: Access, command: str) -> Expression:
     found = policies_for(table, access, command)
     allowed = [_bound(scope, table, row, policy.using) for policy in found.permissive]
     needed = [_bound(scope, table, row, policy.using) for policy in found.restrictive]
@@ -93,7 +95,7 @@ def _using(scope: Scope, table: Table, row: Visible, access: Access, command: st
 
 
 def _tests(
-    scope: Scope, table: Table, row: Visible, access: Access, command: str, *, existing: bool, who: str = "new"
+    scope: Scope, table: Table, row: NamespaceEntry, access: Access, command: str, *, existing: bool, who: str = "new"
 ) -> Iterator[RowTest]:
     found = policies_for(table, access, command)
     by_using = existing or command == "r"  # WITH CHECK of a FOR ALL policy does not govern reads
@@ -118,7 +120,7 @@ def _all(conditions: list[Expression]) -> Expression:
     return conditions[0] if len(conditions) == 1 else BoolOp("and", tuple(conditions))
 
 
-def _bound(scope: Scope, table: Table, row: Visible, query: View | None) -> Expression:
+def _bound(scope: Scope, table: Table, row: NamespaceEntry, query: View | None) -> Expression:
     """Bind a policy's condition over a row of its table. A missing condition is true."""
     if query is None:
         return Const(True, oids.BOOL)

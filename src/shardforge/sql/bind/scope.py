@@ -297,7 +297,7 @@ NO_RIGHT: Final = (0, 0)
 
 
 @dataclass(slots=True, eq=False)
-class Visible:
+class NamespaceEntry:
     """A namespace entry: a relation name, its columns, and flags for which of the two can be referenced."""
 
     alias: str | None
@@ -378,7 +378,7 @@ class Scope:
         self.depth: int = 0 if parent is None else parent.depth + 1
         if self.depth > DEPTH_MAX:
             raise too_deep()
-        self.namespace: list[Visible] = []
+        self.namespace: list[NamespaceEntry] = []
         self.own: dict[ColumnId, RangeColumn] = {}
         self.outer: dict[ColumnId, None] = {}
         self.clause = ""
@@ -421,7 +421,7 @@ class Scope:
         return None
 
     @contextmanager
-    def inside(self, query: View, row: Visible) -> Iterator[None]:
+    def inside(self, query: View, row: NamespaceEntry) -> Iterator[None]:
         """Bind parts of a view or policy over one row in the `with` block, hiding the statement's other names."""
         shared = self.shared
         before = self.parent, self.namespace, self.ctes, shared.env.search_path
@@ -434,7 +434,7 @@ class Scope:
             self.parent, self.namespace, self.ctes, shared.env.search_path = before
             shared.silent -= 1
 
-    def if_present(self, row: Visible, home: Scope, value: Expression) -> Expression:
+    def if_present(self, row: NamespaceEntry, home: Scope, value: Expression) -> Expression:
         """Wrap a value of a row in the namespace of `home`, so that it is NULL if the row is absent."""
         if row.present is None:
             return value

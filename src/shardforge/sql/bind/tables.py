@@ -22,7 +22,7 @@ from shardforge.sql.bind.expressions.casts import (
 from shardforge.sql.bind.expressions.collation import derivation, ordered
 from shardforge.sql.bind.inheritance import origin_of_check
 from shardforge.sql.bind.query.from_items import ROW_KEY, TABLE_OID, Pairs, RelationItem
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope, Shared
 from shardforge.sql.bind.tree import (
     Collated,
     ColumnId,
@@ -101,7 +101,7 @@ def new_row(shared: Shared, table: Table) -> dict[int, ColumnId]:
     return {column.id: shared.new_column() for column in stored_columns(table)}
 
 
-def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
+def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> NamespaceEntry:
     """A namespace entry for a supplied row. Virtual columns expand to their expressions, except for printing."""
     row = open_stored(scope, table, alias, ids)
     if not scope.shared.env.keep_conversions:
@@ -111,16 +111,16 @@ def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]
     return row
 
 
-def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> Visible:
+def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> NamespaceEntry:
     """A namespace entry for a supplied row, without expanding virtual columns."""
     item = RowItem(table, alias, ids)
     for column in item.columns:
         assert column.id is not None
         scope.own[column.id] = column
-    return Visible(alias, item.columns, item)
+    return NamespaceEntry(alias, item.columns, item)
 
 
-def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnId]) -> Visible:
+def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnId]) -> NamespaceEntry:
     """Like `open_row`, but for RETURNING: a row of a partitioned table also carries its partition's oid."""
     if table.partitioning is not None:
         ids[TABLE_OID] = scope.shared.new_column()
@@ -141,16 +141,16 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
         shared.silent -= 1
 
 
-def _as_known_to(expression: str | Node, row: Visible, table: Table, shared: Shared) -> Visible:
+def _as_known_to(expression: str | Node, row: NamespaceEntry, table: Table, shared: Shared) -> NamespaceEntry:
     """A table's row as a stored expression sees it. In an inherited CHECK, the whole row has the parent's type."""
     if not isinstance(expression, str) or not has_whole_row(expression):
         return row
     owner = origin_of_check(shared.catalog, table, expression)
     if owner is table:
-        return Visible(STORED_ROW, row.columns, row.item)
+        return NamespaceEntry(STORED_ROW, row.columns, row.item)
     own = {column.name: column for column in row.columns}
     columns = [own[column.name] for column in stored_columns(owner) if column.name in own]
-    return Visible(STORED_ROW, columns, row.item, row_type=owner.type_oid)
+    return NamespaceEntry(STORED_ROW, columns, row.item, row_type=owner.type_oid)
 
 
 def bind_stored_condition(

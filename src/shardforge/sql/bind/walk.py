@@ -13,7 +13,7 @@ from typing import Any, cast, get_args
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.tree.node import KeepsFacts, KeepsNodes
+from shardforge.sql.bind.tree.node import CachesFacts, CachesNodes
 from shardforge.sql.bind.tree.sqljson import JSON_PARTS
 
 EXPRESSIONS: tuple[type, ...] = (
@@ -40,7 +40,7 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 def nodes(value: Any) -> Iterator[Any]:
     """Every node under `value` in preorder, including `value`. Catalog descriptors are not traversed."""
-    keeps = isinstance(value, KeepsNodes)
+    keeps = isinstance(value, CachesNodes)
     if keeps and (below := getattr(value, "below", None)) is not None:
         yield_point()
         return chain((value,), below)
@@ -117,7 +117,7 @@ def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
     """
     if value is None or type(value) in _WITHOUT_FACTS:
         return _NO_FACTS
-    keeps = isinstance(value, KeepsFacts)
+    keeps = isinstance(value, CachesFacts)
     facts: tuple[frozenset[ColumnId], bool] | None = getattr(value, "facts", None) if keeps else None
     if facts is None:
         columns, volatile = set(), False

@@ -14,7 +14,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql.bulk.messages import MadeFile, Renumbered, RestoreRequest
 from shardforge.sql.bulk.restored_pages import new_rows
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.storage.sst.writer import TableWriter, plain_pairs
@@ -26,7 +26,7 @@ class Restoring:
     """Renumbers restored rows for their new tables, and writes them as sorted files."""
 
     def __init__(self, request: RestoreRequest) -> None:
-        self._renumbered = Keys(request.tables, Numbers(request.types), request.left_out, request.regs)
+        self._renumbered = Keys(request.tables, OidMap(request.types), request.left_out, request.regs)
         self._folder = Path(request.folder)
         self._plain = request.plain
         self._rows: list[Pair] = []

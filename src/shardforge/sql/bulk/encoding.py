@@ -16,11 +16,11 @@ import pyarrow as pa
 
 from shardforge import limits
 from shardforge.sql.bulk.entries import EntryMaker
-from shardforge.sql.bulk.kept import Kept
+from shardforge.sql.bulk.kept import BufferedRuns
 from shardforge.sql.bulk.lines import Lines
 from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Numbers, Portion, Reading
 from shardforge.sql.bulk.terms import TermMaker, maker_of
-from shardforge.sql.bulk.texts import DoubtError
+from shardforge.sql.bulk.texts import FallbackError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
 PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 500, small=7)
@@ -40,7 +40,9 @@ class Encode:
         plain = [index for index in table.indexes[1:] if index.plain]
         self._makers = [maker_of(table, index) for index in plain]
         folder = Path(request.folder)
-        self._kept = [Kept(folder, f"{index.number}", plain=request.plain) for index in (table.indexes[0], *plain)]
+        self._kept = [
+            BufferedRuns(folder, f"{index.number}", plain=request.plain) for index in (table.indexes[0], *plain)
+        ]
 
     def read(self, data: bytes, final: bool) -> int:
         """Parse the next bytes and return their row count. `final` marks the last bytes."""
@@ -51,7 +53,7 @@ class Encode:
         lines, before = self._lines.block, self._lines.lines
         try:
             block, count = self._lines.completed(numbers)
-        except DoubtError:
+        except FallbackError:
             return Encoded([], lines or self._lines.left(), before, Reading.LEFT if lines else Reading.OVER)
         return Encoded(self._portions(block, count, keep) if count else [], lines, before, Reading.MADE, keep)
 

@@ -32,7 +32,7 @@ from shardforge.sql.bulk.messages import (
 from shardforge.sql.bulk.received import ReceivedLines
 from shardforge.sql.bulk.runs import Runs
 from shardforge.sql.bulk.terms import maker_of
-from shardforge.sql.bulk.texts import DoubtError
+from shardforge.sql.bulk.texts import FallbackError
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.missing import missing_values
@@ -141,7 +141,7 @@ class Load(_Job):
         before = self._lines.lines
         try:
             block, count = self._lines.completed(numbers)
-        except DoubtError:
+        except FallbackError:
             return Progress(self._rows, full=False, done=True, left=self._lines.left(), lines=before)
         if count:
             self._take(block, count, before)

@@ -15,7 +15,7 @@ from shardforge.storage.rows.rowblocks import no_rows
 _SCHEMA: Final = pa.schema([("key", pa.binary()), ("value", pa.binary())])
 
 
-class Kept:
+class BufferedRuns:
     """The buffered rows of a table, or entries of one index. The caller must ensure that keys are unique."""
 
     def __init__(self, folder: Path, name: str, *, plain: bool) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 from shardforge.sql.bulk.messages import NoSessionError, Numbers, Sent
 from shardforge.sql.bulk.numbers import number_column
-from shardforge.sql.bulk.texts import DoubtError, TextReader
+from shardforge.sql.bulk.texts import FallbackError, TextReader
 from shardforge.sql.bulk.tuples import TupleReader
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.storage.rows.rowblocks import Column, constant, numbered
@@ -50,7 +50,7 @@ class Lines:
             self.block = data = self._whole(data, final)
             is_ended = isinstance(self._reader, TupleReader) or data.endswith(b"\n")
             self._given = self._reader.read(data if is_ended else data + self._line_end) if data else ({}, 0)
-        except DoubtError, NoSessionError:
+        except FallbackError, NoSessionError:
             return 0
         return self._given[1]
 
@@ -77,14 +77,14 @@ class Lines:
             self.lines += header.count(self._line_end[:1])
         return data
 
-    def _refusal(self, data: bytes) -> DoubtError:
+    def _refusal(self, data: bytes) -> FallbackError:
         self._rest = data + self._rest
-        return DoubtError()
+        return FallbackError()
 
     def completed(self, numbers: Numbers) -> tuple[dict[int, Column], int]:
         """Return all columns of the last block, including defaults, and its row count. Raises DoubtError."""
         if self._given is None:
-            raise DoubtError
+            raise FallbackError
         (block, count), self._given = self._given, None
         if not count:
             return block, count
@@ -97,7 +97,7 @@ class Lines:
             else:
                 block[column] = constant(oid, value, count)
         if any(block[column].nulls is not None for column in self._not_null):
-            raise DoubtError
+            raise FallbackError
         self.rows += count
         self.lines += count if binary else data.count(b"\n") + (not data.endswith(b"\n"))
         return block, count

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from shardforge.sql.bulk.texts import DoubtError
+from shardforge.sql.bulk.texts import FallbackError
 from shardforge.storage.rows.rowblocks import Column, width_of
 
 
@@ -16,9 +16,9 @@ def number_column(ranges: Sequence[tuple[int, int, int]], count: int, oid: int) 
     Raises DoubtError if there are too few values, or one overflows the type.
     """
     if sum(length for _, _, length in ranges) != count:
-        raise DoubtError
+        raise FallbackError
     numbers = np.concatenate([first + step * np.arange(length, dtype=np.int64) for first, step, length in ranges])
     values = numbers.astype(width_of(oid))
     if not np.array_equal(numbers, values):
-        raise DoubtError
+        raise FallbackError
     return Column(values)

@@ -51,7 +51,7 @@ _AT_ONCE: Final = {**_INTEGERS, oids.DATE: pa.date32()}
 _BLOCK_BYTES: Final = 4 << 20
 
 
-class DoubtError(Exception):
+class FallbackError(Exception):
     """Raised when the bulk path cannot handle some data, so that the caller falls back to the row-by-row reader."""
 
 
@@ -98,7 +98,7 @@ class TextReader:
             nulls = sum(column.null_count for column in texts) if self._form.null == "\\N" else 0
             if data.count(b"\\") != nulls:
                 if _escaped(data, b"\n" + self._form.delimiter.encode()):  # the escaped separator is part of a text
-                    raise DoubtError
+                    raise FallbackError
                 texts = [_unescaped(text) for text in texts]
                 self._is_ascii = False
         found = {column.id: self._column(column, text) for column, text in zip(self._columns, texts, strict=True)}
@@ -122,7 +122,7 @@ class TextReader:
                 return csv.read_csv(pa.py_buffer(data), read, parse, convert).combine_chunks()
             except pa.ArrowInvalid as error:
                 if types == texts:
-                    raise DoubtError from error
+                    raise FallbackError from error
                 self._types = texts
         raise AssertionError("texts are read, or refused")
 
@@ -135,15 +135,15 @@ class TextReader:
         inner_ends = self._form.csv and quote in data and _quotes_hold_line_ends(data, quote, self._form.delimiter)
         if self._form.line_end == "\r\n":
             if inner_ends or not data.count(b"\r\n") == data.count(b"\r") == data.count(b"\n"):
-                raise DoubtError
+                raise FallbackError
             data = data.replace(b"\r\n", b"\n")
         elif b"\r" in data:
-            raise DoubtError
+            raise FallbackError
         if b"\0" in data or (b"\\." in data if self._form.csv else _escaped(data, b".")):
-            raise DoubtError
+            raise FallbackError
         ends = np.flatnonzero(np.frombuffer(data, np.uint8) == ord("\n"))
         if (np.diff(ends, prepend=-1) == 1).any():  # an empty line
-            raise DoubtError
+            raise FallbackError
         return data, inner_ends
 
     # ---- columns -----------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ class TextReader:
             if oid == oids.DATE:
                 days = _filled(text.cast(pa.date32()).cast(pa.int32()), _DAYS_TO_2000) - np.int32(_DAYS_TO_2000)
                 if len(days) and days.min() < _FIRST_DAY:
-                    raise DoubtError
+                    raise FallbackError
                 return days
             if oid == oids.TIMESTAMP and typmod < 0:
                 if not _all_match(text, _TIMESTAMP) or pc.any(pc.less(text, "0001")).as_py():
@@ -229,7 +229,7 @@ class TextReader:
                     made = fit(made)
                 found.append(made if encode is None else encode(made))
         except (DatabaseError, KeyError, RecursionError) as error:
-            raise DoubtError from error
+            raise FallbackError from error
         if width is None:
             return pa.array(found, pa.binary())
         kind = width_of(oid)
@@ -256,7 +256,7 @@ def _unescaped(text: pa.Array) -> pa.Array:
     try:
         found = [unescaped(value) for value in text.filter(escaped).to_pylist()]
     except DatabaseError as error:
-        raise DoubtError from error
+        raise FallbackError from error
     return pc.replace_with_mask(text, escaped, pa.array(found, pa.string()))
 
 
@@ -271,11 +271,11 @@ def _quotes_hold_line_ends(data: bytes, quote: bytes, delimiter: str) -> bool:
     whole = np.frombuffer(b"\n" + data + b"\n", np.uint8)
     quotes = np.flatnonzero(whole == quote[0])
     if len(quotes) % 2:
-        raise DoubtError
+        raise FallbackError
     opening, closing = quotes[::2], quotes[1::2]
     edges = np.frombuffer(b"\r\n" + delimiter.encode() + quote, np.uint8)  # a doubled quote is an escaped quote
     if not (np.isin(whole[opening - 1], edges).all() and np.isin(whole[closing + 1], edges).all()):
-        raise DoubtError
+        raise FallbackError
     ends = np.flatnonzero(whole == ord("\n"))
     return bool((np.searchsorted(ends, opening) != np.searchsorted(ends, closing)).any())
 

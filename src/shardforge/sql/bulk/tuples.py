@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shardforge.sql.bulk.framing import Frames, frames, numeric_text
-from shardforge.sql.bulk.texts import DoubtError, TextReader
+from shardforge.sql.bulk.texts import FallbackError, TextReader
 from shardforge.sql.catalog.descriptors import Column as TableColumn
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import END_DATE, END_TIMESTAMP, MIN_DATE, MIN_TIMESTAMP, USECS_PER_DAY
@@ -115,7 +115,7 @@ class TupleReader(TextReader):
         try:
             return self._stored(column, fields, receive_function(oid, self._settings))
         except (ValueError, IndexError, ArithmeticError, struct.error) as error:
-            raise DoubtError from error
+            raise FallbackError from error
 
 
 def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
@@ -125,8 +125,8 @@ def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
 def _texts(values: pa.Array) -> pa.Array:
     """Cast bytes to texts. Raises DoubtError unless they are valid UTF-8 without NUL characters."""
     if pc.any(pc.match_substring(values, b"\0")).as_py():
-        raise DoubtError
+        raise FallbackError
     try:
         return values.cast(pa.string())
     except pa.ArrowInvalid as error:
-        raise DoubtError from error
+        raise FallbackError from error

@@ -43,9 +43,9 @@ from shardforge.sql.catalog.roles import DATABASE_OWNER, memberships
 from shardforge.sql.catalog.sharing import journal, readability
 from shardforge.sql.catalog.sharing.bootstrap import prepare
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.catalog.sharing.notes import Notes
 from shardforge.sql.catalog.sharing.past import PastCatalogs
 from shardforge.sql.catalog.sharing.publisher import Publisher
+from shardforge.sql.catalog.sharing.remote_locks import RemoteLocks
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.sharing.strong_locks import StrongLocks
@@ -142,7 +142,7 @@ class CatalogStore:
 
     async def _join(self, locale: str) -> None:
         """Fetch the locks before the catalog, so that DDL that commits after the load has a lock note here."""
-        await Notes(self.locks, self.peers, self.reach).learn()
+        await RemoteLocks(self.locks, self.peers, self.reach).learn()
         if META_SHARD in self.coordinator.frozen:
             await self._load_what_is_left()
         else:

@@ -156,7 +156,7 @@ class Waiter:
             self.future.set_exception(error)
 
 
-class Everywhere(Protocol):
+class ClusterLocks(Protocol):
     """The interface for acquiring table locks in all processes."""
 
     async def acquire(
@@ -202,7 +202,7 @@ class TableLocks:
         """The number of tables locked in ACCESS EXCLUSIVE mode, which blocks even readers."""
         self.waits = LockWaits()
         """The catalog replaces this with the node's instance, so that one graph has both table and row waits."""
-        self.everywhere: Everywhere | None = None
+        self.everywhere: ClusterLocks | None = None
         """None in a catalog for stale reads."""
 
     def is_used(self, table: int) -> bool:

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.copied_pairs import Keys
-from shardforge.sql.stored.numbers import Numbers, lasting, renumber
+from shardforge.sql.stored.oid_map import OidMap, lasting, renumber
 from shardforge.sql.stored.reg_values import RegColumns
 
 
@@ -44,7 +44,7 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
     columns.add(found, found)
     if obstacle := next(columns.obstacles(), ""):
         raise unsupported(f"copying the values of regclass or another reg type in {obstacle}")
-    numbers, regs = Numbers(oids), columns.map_by(oids)
+    numbers, regs = OidMap(oids), columns.map_by(oids)
     changes = []
     for one in found:
         new = numbers.descriptor(one)

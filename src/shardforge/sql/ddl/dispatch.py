@@ -17,8 +17,8 @@ from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.conversion import keep_meanings
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
+from shardforge.sql.ddl.definition_upgrade import keep_meanings
 from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions.altering import alter_members
 from shardforge.sql.ddl.extensions.installing import create_extension, update_extension

@@ -26,8 +26,8 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import has_bindings, has_whole_row
-from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
@@ -79,7 +79,7 @@ def column_names(table: Table) -> dict[int, str]:
 
 def are_alike(ddl: Ddl, table: Table, one: str | None, other: str | None) -> bool:
     """Whether two stored expressions over a table are equivalent."""
-    return stored.are_alike(environment(ddl), Place(table), one, other)
+    return stored.are_alike(environment(ddl), ExpressionContext(table), one, other)
 
 
 def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
@@ -87,7 +87,7 @@ def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
     return bind_table_expression(text, table, environment(ddl))
 
 
-def in_newest_form(ddl: Ddl, place: Place, text: str, catalog: CatalogSnapshot | None = None) -> str:
+def in_newest_form(ddl: Ddl, place: ExpressionContext, text: str, catalog: CatalogSnapshot | None = None) -> str:
     """Add bindings to a stored expression if the cluster version allows it and the expression still binds."""
     if has_bindings(text) or not stores_bindings(ddl):
         return text
@@ -114,7 +114,7 @@ def rewritten(
     `change` is a `walk.rewrite` callback that updates row values after their type's fields have changed. An expression
     with bindings adapts automatically, so for it the callback only serves to raise if a used field is being dropped.
     """
-    seen, place = environment(ddl, keep_conversions=True), Place(old, type_oid, of_trigger)
+    seen, place = environment(ddl, keep_conversions=True), ExpressionContext(old, type_oid, of_trigger)
     if change is None and ddl.changes:  # the table's parent may already have the new names
         seen.catalog = ddl.before
     text = in_newest_form(ddl, place, text, seen.catalog)
@@ -138,13 +138,13 @@ def retyped(ddl: Ddl, old: Table, new: Table, text: str) -> Node | str:
     types = {column.id: (column.type_oid, column.domain) for column in new.columns}
     if all(types[one.id] == (one.type_oid, one.domain) for one in old.columns if stored.refers_to(text, one)):
         return text
-    text = in_newest_form(ddl, Place(old), text)
+    text = in_newest_form(ddl, ExpressionContext(old), text)
     return _printed(ddl, old, text) if has_bindings(text) else text
 
 
 def _printed(ddl: Ddl, table: Table, text: str) -> Node:
     reader = Reader(ddl.catalog, ddl.search_path, ddl.ctx.settings)
-    return parse_expression(expression_text(reader, text, Place(table), Style(exact=True)))
+    return parse_expression(expression_text(reader, text, ExpressionContext(table), Style(exact=True)))
 
 
 class _Bound:
@@ -152,7 +152,7 @@ class _Bound:
 
     def __init__(self, ddl: Ddl, table: Table, node: Node | str, clause: str, type_oid: int = 0) -> None:
         self._ddl, self._table = ddl, table
-        self._source = node if isinstance(node, str) else stored.NewExpression(node, Place(table, type_oid))
+        self._source = node if isinstance(node, str) else stored.NewExpression(node, ExpressionContext(table, type_oid))
         given = self._source if isinstance(self._source, str) else self._source.node
         self.expression = bind_table_expression(
             given, table, environment(ddl, keep_conversions=True), clause, as_text=True
@@ -315,7 +315,7 @@ def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     if column.type_oid == INTERVAL and column.typmod >= 0 and "sval" in node.get("A_Const", {}):
         # The column's interval fields determine the literal's meaning: '1' is one hour in an `interval hour`.
         node = {"TypeCast": {"arg": node, "typeName": parse_type_name(format_type(INTERVAL, column.typmod))}}
-    new = stored.NewExpression(node, Place(None, column.type_oid))
+    new = stored.NewExpression(node, ExpressionContext(None, column.type_oid))
     bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
     coerced = bind_default(new.node, bare, environment(ddl, keep_conversions=True))
     if columns_of(coerced):
@@ -335,7 +335,7 @@ def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
 def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
     """Rewrite a column's default after the fields of a row type have changed. See `rewritten`."""
     assert column.default is not None, "the caller has checked"
-    text = in_newest_form(ddl, Place(None, column.type_oid), column.default)
+    text = in_newest_form(ddl, ExpressionContext(None, column.type_oid), column.default)
     bound = walk.rewrite(
         bind_default(text, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), change
     )

@@ -22,7 +22,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
-from shardforge.sql.catalog.expressions.places import all_expressions_of, expressions_of
+from shardforge.sql.catalog.expressions.contexts import all_expressions_of, expressions_of
 from shardforge.sql.catalog.expressions.uses import (
     functions_of_operators,
     operators_named,

@@ -8,9 +8,9 @@ from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
 from shardforge.sql.execute.adaptive.join import AdaptiveJoin
+from shardforge.sql.execute.adaptive.lazy_plan import LazyPlan, may_compile_late
 from shardforge.sql.execute.adaptive.lead import Lead
 from shardforge.sql.execute.adaptive.race import Race, Rival
-from shardforge.sql.execute.adaptive.reserve import Reserve, may_compile_late
 from shardforge.sql.execute.dml.change import compile_change
 from shardforge.sql.execute.dml.merge import Merge
 from shardforge.sql.execute.expressions import Layout
@@ -187,7 +187,7 @@ class Compiler:
 
         Under EXPLAIN ANALYZE it is compiled immediately, because every plan needs its counters.
         """
-        return Reserve(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
+        return LazyPlan(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
 
     def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
         lefts = basic.GivenRows(look_ups.left.columns)  # the real input is already open, and must not be narrowed

@@ -86,7 +86,7 @@ class Listed(Cursor):
             self._rest.close()
 
 
-class Rationed(Cursor):
+class BatchLimiter(Cursor):
     """Splits another cursor's batches so that none exceeds the goal, or one row if `singly` is set."""
 
     def __init__(self, source: Cursor, singly: bool = False) -> None:

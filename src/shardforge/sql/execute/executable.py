@@ -32,7 +32,7 @@ from shardforge.sql.execute.context import (
 )
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.insert import Insert
-from shardforge.sql.execute.dml.insert_locks import Foresight
+from shardforge.sql.execute.dml.insert_locks import KeyPredictor
 from shardforge.sql.execute.dml.key_locks import FirstLocks
 from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.onerow import OneRow
@@ -51,7 +51,7 @@ from shardforge.sql.plan.explain import Audience
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import LockStrength
 
 ATTEMPT: Final = "\0attempt"
@@ -103,7 +103,7 @@ class Executable:
         """The fast path, if this is a query that reads few rows."""
         self.one_row: OneRow | None = None
         """The fast path, if this statement modifies a single row."""
-        self.way: str = ways.ORDINARY
+        self.way: str = execution_paths.ORDINARY
         """The execution path that a session tries first."""
         self._large_query: LargeQuery | None = None
         """Set if the query is eligible to run on the columnar copy."""
@@ -114,7 +114,7 @@ class Executable:
             self.short_query, self.way = ShortQuery(self.root, like[0].short_query.reads_one_key), like[0].way
         elif fast_paths and plan.failure is None:
             self._find_fast_path()
-        is_simple = self.way != ways.READ_BY_KEY and not self.precautions.collects and not self.has_effects
+        is_simple = self.way != execution_paths.READ_BY_KEY and not self.precautions.collects and not self.has_effects
         if is_simple and plan.query is not None:
             self._large_query = LargeQuery(plan.query, plan.root)
 
@@ -131,11 +131,11 @@ class Executable:
         elif self.plan.given is None and not self.precautions.collects:
             self.short_query = short_query_of(self.plan.root, self.root)
         if self.one_row is not None:
-            self.way = ways.ONE_ROW
+            self.way = execution_paths.ONE_ROW
         elif self.short_query is not None:
             self.way = self.short_query.way
 
-    def foresight(self) -> Foresight | None:
+    def foresight(self) -> KeyPredictor | None:
         """Return the object that predicts an INSERT's keys before it runs, or None if they cannot be predicted."""
         is_plain = self.plan.failure is None and self.plan.given is None and not self.is_outline
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
@@ -412,7 +412,7 @@ class Executable:
     def explain(self, audience: Audience, annotation: Callable[[Node], str] | None = None) -> list[str]:
         """Return the EXPLAIN output: the plan, and its fast path if it has one."""
         lines = self.plan.explain(audience, annotation)
-        return lines if self.way == ways.ORDINARY else [*lines, f"Fast Path: {self.way}"]
+        return lines if self.way == execution_paths.ORDINARY else [*lines, f"Fast Path: {self.way}"]
 
     def explain_columnar(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
         """Return the EXPLAIN lines about the columnar copy, for a query that may read many rows."""

@@ -1,6 +1,6 @@
 """Finds rows through the terms of an inverted index.
 
-A search condition becomes a `Question`: a term, or a Boolean combination of terms. All required terms are scanned in
+A search condition becomes a `TermQuery`: a term, or a Boolean combination of terms. All required terms are scanned in
 lockstep. The first one to be exhausted gives the candidate rows, and the others are read further only while many
 candidates remain. The table scan rechecks the condition afterwards.
 """
@@ -17,7 +17,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.functions.inverted import Between, Question, Some, Term, either, every, term_class
+from shardforge.sql.functions.inverted import Between, Some, Term, TermQuery, either, every, term_class
 from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
@@ -47,9 +47,9 @@ class InvertedReader:
         value = self._searches[0][1]((), run)
         return value is not None and self._is_exact is not None and self._is_exact(value)
 
-    def question(self, row: Any, run: Run) -> tuple[bool, Question]:
+    def question(self, row: Any, run: Run) -> tuple[bool, TermQuery]:
         """Return whether any row can match, and the combination of terms that matching rows must have."""
-        asked: list[Question] = []
+        asked: list[TermQuery] = []
         for search, value_of in self._searches:
             value = value_of(row, run)
             if value is None:
@@ -63,7 +63,7 @@ class InvertedReader:
     def _ask(search: Search) -> Function:
         return term_class(search.term_class, search.type_oid).asks[search.function, search.place]
 
-    async def row_keys(self, question: Question, run: Run) -> Keys:
+    async def row_keys(self, question: TermQuery, run: Run) -> Keys:
         """Return the keys of the candidate rows."""
         if isinstance(question, Some):
             if question.least == len(question.parts):
@@ -79,7 +79,7 @@ class InvertedReader:
             scan.close()
         return found
 
-    async def entries_up_to(self, question: Question, run: Run, most: int) -> int:
+    async def entries_up_to(self, question: TermQuery, run: Run, most: int) -> int:
         """Return an upper bound on the candidates: the entry count of the rarest required term. Stops past `most`."""
         if question is None:
             return most + 1
@@ -94,7 +94,7 @@ class InvertedReader:
                 break
         return count
 
-    async def _all(self, parts: Sequence[Question], run: Run) -> Keys:
+    async def _all(self, parts: Sequence[TermQuery], run: Run) -> Keys:
         """Intersect the parts: first the plain terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
         rows = await self._rarest(terms, run) if terms else None
@@ -104,7 +104,7 @@ class InvertedReader:
                 rows = found if rows is None else {key: None for key in rows if key in found}
         return rows or {}
 
-    async def _rarest(self, terms: Sequence[Question], run: Run) -> Keys:
+    async def _rarest(self, terms: Sequence[TermQuery], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
         sources = [self.entries(term, run) for term in terms]
         rows: Keys | None = None
@@ -127,7 +127,7 @@ class InvertedReader:
                 source.close()
         return rows or {}
 
-    async def _at_least(self, count: int, parts: Sequence[Question], run: Run) -> Keys:
+    async def _at_least(self, count: int, parts: Sequence[TermQuery], run: Run) -> Keys:
         counts: dict[bytes, int] = {}
         for part in parts:
             for key in await self.row_keys(part, run):
@@ -163,7 +163,7 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
     return count
 
 
-def _numbered(question: Question, column: int) -> Question:
+def _numbered(question: TermQuery, column: int) -> TermQuery:
     """Return the question with all its terms bound to this column of the index."""
     if isinstance(question, Term | Between):
         return question._replace(column=column)

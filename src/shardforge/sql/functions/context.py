@@ -9,7 +9,7 @@ from __future__ import annotations
 from random import Random
 
 from shardforge.ports import Clock
-from shardforge.sql.functions.host import SESSIONLESS, CatalogAnswers, FunctionHost, FunctionSettings
+from shardforge.sql.functions.host import SESSIONLESS, CatalogLookups, FunctionHost, FunctionSettings
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 
 
@@ -34,7 +34,7 @@ class EvalContext:
         session: FunctionHost,
         clock: Clock,
         random: Random,
-        catalog: CatalogAnswers = SESSIONLESS,
+        catalog: CatalogLookups = SESSIONLESS,
         transaction_us: int = 0,
         statement_us: int = 0,
     ) -> None:

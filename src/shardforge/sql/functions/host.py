@@ -22,14 +22,14 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.types.base import StoredTextSettings, TypeSettings
 from shardforge.sql.types.values import Array, Record
-from shardforge.telemetry.statement_metrics import Counted, Identity
+from shardforge.telemetry.statement_metrics import Identity, StatementStats
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.numbers.calls import Status
 from shardforge.txn.stale.store import StaleStore
 
 if TYPE_CHECKING:  # these modules import this one
     from shardforge.sql.functions.context import EvalContext
-    from shardforge.sql.functions.routines import Use
+    from shardforge.sql.functions.routines import CallSite
     from shardforge.sql.functions.textsearch.dictionaries import Dictionary
     from shardforge.sql.functions.textsearch.words import Configuration
 
@@ -56,7 +56,7 @@ class FunctionSettings(TypeSettings, Protocol):
 # ---------------------------------------------------------------- the catalog
 
 
-class CatalogAnswers(Protocol):
+class CatalogLookups(Protocol):
     """Catalog lookups in one snapshot, using the session's search path (`CatalogFunctions`). None means NULL."""
 
     @property
@@ -173,7 +173,7 @@ class FunctionHost(Protocol):
     @property
     def routines(self) -> RoutineCalls: ...
     @property
-    def numbers(self) -> Numbers: ...
+    def numbers(self) -> TransactionIds: ...
     @property
     def advisory(self) -> AdvisoryLocks: ...
     @property
@@ -204,7 +204,7 @@ class FunctionHost(Protocol):
     async def restore_statistics(self, arguments: list[tuple[int, object]], *, of_column: bool) -> bool: ...
 
 
-class Numbers(Protocol):
+class TransactionIds(Protocol):
     """Transaction IDs, and the xmin values of rows (`SessionNumbers`)."""
 
     def own(self) -> int: ...
@@ -233,9 +233,9 @@ class RoutineCalls(Protocol):
 
     trigger_depth: int
 
-    def call(self, use: Use, values: Sequence[object]) -> Any: ...
-    def call_on_demand(self, use: Use, values: Sequence[Any]) -> Iterable[Any]: ...
-    def call_lazily(self, use: Use, argument: Callable[[int], object]) -> Any: ...
+    def call(self, use: CallSite, values: Sequence[object]) -> Any: ...
+    def call_on_demand(self, use: CallSite, values: Sequence[Any]) -> Iterable[Any]: ...
+    def call_lazily(self, use: CallSite, argument: Callable[[int], object]) -> Any: ...
     def in_field_domains(self, row: Record, type_oid: int) -> None: ...
     def query(self, text: str) -> tuple[Sequence[ResultColumn], Iterable[Sequence[Any]]]: ...
     def fetch(self, cursor: str, count: int) -> tuple[Sequence[ResultColumn], Iterable[Sequence[Any]]]: ...
@@ -319,7 +319,7 @@ class Backends(Protocol):
 class Statements(Protocol):
     """Cluster-wide statement metrics."""
 
-    async def counted(self, may_watch: Callable[[str], bool]) -> Counted: ...
+    async def counted(self, may_watch: Callable[[str], bool]) -> StatementStats: ...
     async def reset(self, which: Identity) -> None: ...
 
 

@@ -1,9 +1,9 @@
 """Operator classes for inverted indexes (GIN, and GiST over the same types).
 
 An operator class extracts the terms of an indexed value. For each of its operators it also converts the other operand
-into a `Question`: an index query that lists terms of which a matching row must have all or some. Rows found through the
-index are rechecked against the original condition, unless the class reports that the question is exact. A question may
-therefore produce false positives, but never false negatives. The question `None` matches every row.
+into a `TermQuery`: an index query that lists terms of which a matching row must have all or some. Rows found through
+the index are rechecked against the original condition, unless the class reports that the question is exact. A question
+may therefore produce false positives, but never false negatives. The question `None` matches every row.
 
 Source: PostgreSQL 15, src/backend/access/gin/ginarrayproc.c, utils/adt/jsonb_gin.c, contrib/pg_trgm/trgm_gin.c.
 """
@@ -28,7 +28,7 @@ from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.contrib.vector_classes import DISTANCES
-from shardforge.sql.types.textsearch import Both, Word, parse_query
+from shardforge.sql.types.textsearch import BinaryOperator, Word, parse_query
 
 if TYPE_CHECKING:
     from shardforge.sql.types.json.jsonpath import PathNode
@@ -66,12 +66,12 @@ class Some(NamedTuple):
     parts: tuple[Any, ...]
 
 
-Question = Term | Between | Some | None
-type Ask = Callable[[Any, Any], Question]
+TermQuery = Term | Between | Some | None
+type TermQueryBuilder = Callable[[Any, Any], TermQuery]
 """Builds the question for an operator from the EvalContext and the non-indexed operand."""
 
 
-def every(parts: Iterable[Question]) -> Question:
+def every(parts: Iterable[TermQuery]) -> TermQuery:
     """The conjunction of questions."""
     known = tuple(dict.fromkeys(part for part in parts if part is not None))
     bounds = [part for part in known if isinstance(part, Between)]
@@ -80,7 +80,7 @@ def every(parts: Iterable[Question]) -> Question:
     return None if not known else known[0] if len(known) == 1 else Some(len(known), known)
 
 
-def either(parts: Iterable[Question]) -> Question:
+def either(parts: Iterable[TermQuery]) -> TermQuery:
     """The disjunction of questions."""
     known = tuple(dict.fromkeys(parts))
     return None if None in known else known[0] if len(known) == 1 else Some(1, known)
@@ -88,10 +88,10 @@ def either(parts: Iterable[Question]) -> Question:
 
 @dataclass(frozen=True, slots=True)
 class TermClass:
-    """A GIN operator class. `asks` maps (operator function, position of the indexed operand) to an `Ask`."""
+    """A GIN operator class. `asks` maps (operator function, position of the indexed operand) to a query builder."""
 
     terms: Callable[[Any], Iterable[bytes]]
-    asks: Mapping[tuple[str, int], Ask] = field(default_factory=dict)
+    asks: Mapping[tuple[str, int], TermQueryBuilder] = field(default_factory=dict)
     is_exact: Callable[[Any], bool] | None = None
     """Whether the operand is a plain disjunction of terms, so that rows with any of them need no recheck."""
 
@@ -138,15 +138,15 @@ def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
         yield blake2b(path + _scalar(tree), digest_size=8).digest()
 
 
-def _has_key(_context: Any, key: str) -> Question:
+def _has_key(_context: Any, key: str) -> TermQuery:
     return Term(_short(b"k" + key.encode()))
 
 
-def _has_keys(combine: Callable[[Iterable[Question]], Question]) -> Ask:
+def _has_keys(combine: Callable[[Iterable[TermQuery]], TermQuery]) -> TermQueryBuilder:
     return lambda context, keys: combine(_has_key(context, key) for key in keys.elements if key is not None)
 
 
-def _all_terms(terms: Callable[[Any], Iterable[bytes]]) -> Ask:
+def _all_terms(terms: Callable[[Any], Iterable[bytes]]) -> TermQueryBuilder:
     return lambda _context, value: every(map(Term, terms(value)))
 
 
@@ -162,7 +162,7 @@ class _JsonPaths:
 
     has_keys: bool
 
-    def of_predicate(self, node: PathNode, current: _Keys, depth: int = 0) -> Question:
+    def of_predicate(self, node: PathNode, current: _Keys, depth: int = 0) -> TermQuery:
         """Return the terms that a document must have if the predicate is true. `current` is the path of `@`."""
         if depth > _DEPTH_MAX:
             return None
@@ -176,7 +176,7 @@ class _JsonPaths:
                 return self.of_path(path, current, depth, other)
         return None
 
-    def of_path(self, node: PathNode, current: _Keys, depth: int = 0, equal: PathNode | None = None) -> Question:
+    def of_path(self, node: PathNode, current: _Keys, depth: int = 0, equal: PathNode | None = None) -> TermQuery:
         """Return the terms that a document must have if the path selects an item (equal to `equal`, if given)."""
         base, *steps = node.parts if node.kind == "path" else (node,)
         if base.kind not in ("$", "@"):
@@ -194,7 +194,7 @@ class _JsonPaths:
                 return every(asked)
         return every([*asked, None if equal is None else self._of_scalar(keys, _LITERALS.get(equal.kind, equal.value))])
 
-    def _of_scalar(self, keys: _Keys, value: Any) -> Question:
+    def _of_scalar(self, keys: _Keys, value: Any) -> TermQuery:
         if self.has_keys:  # a string has different terms in an array and in an object
             return either(Term(term) for element in (True, False) for term in _json_terms(value, element=element))
         path = None if keys is None else b"".join([key.encode() + b"\0" for key in keys])
@@ -206,7 +206,7 @@ def _jsonb(terms: Callable[[Any], Iterable[bytes]], *, keys: bool) -> TermClass:
         return terms(value.value)
 
     paths = _JsonPaths(keys)
-    asks: dict[tuple[str, int], Ask] = {
+    asks: dict[tuple[str, int], TermQueryBuilder] = {
         ("jsonb_contains", 0): _all_terms(of_value),
         ("jsonb_contained", 1): _all_terms(of_value),
         ("jsonb_path_exists_opr", 0): lambda _context, path: paths.of_path(path.root, None),
@@ -230,7 +230,7 @@ def _array(type_oid: int) -> TermClass:
     def terms(value: Any) -> Iterable[bytes]:
         return [_short(encode((item,))) for item in value.elements if item is not None]
 
-    def of_query(tree: tuple[Any, ...], depth: int = 0) -> Question:
+    def of_query(tree: tuple[Any, ...], depth: int = 0) -> TermQuery:
         """Convert an intarray query_int to a question."""
         if tree[0] == "word":
             return Term(encode((int(tree[1]),)))
@@ -277,7 +277,7 @@ def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
     def term(value: Any) -> bytes:
         return _short(encode((value,)), TERM_BYTES_MAX if sorted_terms else 1)
 
-    def bound(value: Any, *, is_end: bool, is_behind: bool) -> Question:
+    def bound(value: Any, *, is_end: bool, is_behind: bool) -> TermQuery:
         key = encode((value,))
         if len(key) > TERM_BYTES_MAX:  # long values with this prefix end in digests, which are unordered
             key = key[:TERM_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 1) * is_end
@@ -285,7 +285,7 @@ def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
             key += b"\0"
         return Between(end=key) if is_end else Between(start=key)
 
-    asks: dict[tuple[str, int], Ask] = {}
+    asks: dict[tuple[str, int], TermQueryBuilder] = {}
     asks["=", 0] = asks["=", 1] = lambda _context, value: Term(term(value))
     if sorted_terms or kind_of(type_oid) in _SHORT_KINDS or type_oid in _SHORT_TYPES:
         asks["<", 0] = asks[">", 1] = lambda _context, value: bound(value, is_end=True, is_behind=False)
@@ -317,25 +317,25 @@ def _trigrams(*, former: bool) -> TermClass:
             found.update(padded[at : at + 3] for at in range(len(padded) - 2))
         return sorted(found)
 
-    def like(_context: Any, pattern: str) -> Question:
+    def like(_context: Any, pattern: str) -> TermQuery:
         return every(Term(piece.encode()) for piece in fixed_pieces(pattern))
 
-    def like_with_dotted_i(_context: Any, pattern: str) -> Question:
+    def like_with_dotted_i(_context: Any, pattern: str) -> TermQuery:
         """Handle ILIKE for the old term format, which preserves U+0130 although ILIKE treats it as i."""
         spellings = (product(*("i\u0130" if c == "i" else c for c in piece)) for piece in fixed_pieces(lower(pattern)))
         return every(either(Term("".join(spelling).encode()) for spelling in same) for same in spellings)
 
     ilike = like_with_dotted_i if former else like
 
-    def regex(*, any_case: bool) -> Ask:
-        def ask(context: Any, source: str) -> Question:
+    def regex(*, any_case: bool) -> TermQueryBuilder:
+        def ask(context: Any, source: str) -> TermQuery:
             patterns, question = pg_trgm.like_patterns(source, any_case=any_case), ilike if any_case else like
             return None if patterns is None else either([question(context, pattern) for pattern in patterns])
 
         return ask
 
-    def alike(setting: str) -> Ask:
-        def ask(context: Any, text: str) -> Question:
+    def alike(setting: str) -> TermQueryBuilder:
+        def ask(context: Any, text: str) -> TermQuery:
             pieces = tuple(Term(term) for term in sorted(terms(text)))
             wanted = max(math.ceil(pg_trgm.limit(context, setting) * len(pieces) - 1e-6), 1)
             return Some(wanted, pieces) if pieces else None
@@ -374,21 +374,21 @@ def _ltree_terms(path: str) -> Iterable[bytes]:
     return [*(b"a" + above.encode() for above in _paths(path)), _short(b"e" + path.encode())]
 
 
-def _below(_context: Any, path: str) -> Question:
+def _below(_context: Any, path: str) -> TermQuery:
     return Term(b"a" + path.encode()) if path else None
 
 
-def _above(_context: Any, path: str) -> Question:
+def _above(_context: Any, path: str) -> TermQuery:
     return either(Term(_short(b"e" + known.encode())) for known in ("", *_paths(path)))
 
 
-def _matching(context: Any, query: str) -> Question:
+def _matching(context: Any, query: str) -> TermQuery:
     """Return the question for descendants of the literal labels at the start of a pattern."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
     return _below(context, ".".join(plain))
 
 
-def _matching_any(context: Any, queries: Any) -> Question:
+def _matching_any(context: Any, queries: Any) -> TermQuery:
     return either(_matching(context, query) for query in each(queries.elements) if query is not None)
 
 
@@ -415,15 +415,15 @@ def _lexemes(vector: Any) -> Iterable[bytes]:
     return [lexeme.encode() for lexeme, _ in vector]
 
 
-def _asked(tree: Any) -> Question:
+def _asked(tree: Any) -> TermQuery:
     if isinstance(tree, Word):
         return Term(tree.lexeme.encode(), tree.prefix)
-    if not isinstance(tree, Both):
+    if not isinstance(tree, BinaryOperator):
         return None
     return (either if tree.op == "|" else every)((_asked(tree.left), _asked(tree.right)))
 
 
-def _search(_context: Any, query: str) -> Question:
+def _search(_context: Any, query: str) -> TermQuery:
     return _asked(parse_query(query))
 
 
@@ -432,7 +432,7 @@ def _asks_for_any_word(query: str) -> bool:
     left = [parse_query(query)]
     while left:
         tree = left.pop()
-        if isinstance(tree, Both) and tree.op == "|":
+        if isinstance(tree, BinaryOperator) and tree.op == "|":
             left += (tree.left, tree.right)
         elif not isinstance(tree, Word) or tree.weights:
             return False

@@ -8,7 +8,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation
 
 
-class Use(NamedTuple):
+class CallSite(NamedTuple):
     """One call site of a function: its actual types, collation and column definition list.
 
     The fields have the same meanings as in `tree.Call`.
@@ -23,7 +23,7 @@ class Use(NamedTuple):
     column_domains: tuple[int, ...] = ()
 
 
-def stored_routine(use: Use) -> Implementation:
+def stored_routine(use: CallSite) -> Implementation:
     """Return the implementation for a call to a user-defined function."""
 
     def call(context: EvalContext, *values: Any) -> Any:
@@ -32,7 +32,7 @@ def stored_routine(use: Use) -> Implementation:
     return Implementation(call, needs_context=True)
 
 
-def stored_set(use: Use) -> Implementation:
+def stored_set(use: CallSite) -> Implementation:
     """Return the implementation for a set-returning call in a select list, which may not consume every row."""
 
     def call(context: EvalContext, *values: Any) -> Any:

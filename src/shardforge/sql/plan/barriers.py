@@ -13,7 +13,7 @@ from typing import Any, Final
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import is_leakproof
-from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.logical import defined
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
@@ -61,12 +61,12 @@ def _cleared_field(value: Any, barrier: int) -> Any:
     return cleared(value, barrier) if isinstance(value, Node) else tuple(_cleared_field(one, barrier) for one in value)
 
 
-def leakproof_part(want: Want) -> Want:
+def leakproof_part(want: Requirements) -> Requirements:
     """Truncate the requested order before its first key that is not leakproof."""
     keys = tuple(takewhile(lambda key: _is_leakproof_key(key.expression), want.order))
     if len(keys) == len(want.order):
         return want
-    return Want(keys, want.rows) if keys and want.few else ALL
+    return Requirements(keys, want.rows) if keys and want.few else ALL
 
 
 def sorts_too_early(plan: Node, *, is_filtered: bool = False) -> bool:

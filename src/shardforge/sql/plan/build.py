@@ -1,6 +1,6 @@
 """Builds the physical plan from the rewritten tree.
 
-Each relation is planned for the sort order and the number of rows that its parent needs (`costs.Want`).
+Each relation is planned for the sort order and the number of rows that its parent needs (`costs.Requirements`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shardforge.sql.plan.barriers import cleared, leakproof_part, sorts_too_earl
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.column_order import in_order_of_columns
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS, Estimates, function_rows
 from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.groups import plan_aggregate, plan_distinct, through
@@ -37,11 +37,11 @@ from shardforge.sql.plan.paths.indexes import KnownPaths
 from shardforge.sql.plan.paths.partitions import is_empty
 from shardforge.sql.plan.paths.scans import read_table
 from shardforge.sql.plan.rules import Scope, apply_rules
+from shardforge.sql.plan.rules.effect_order import effects_in_turn
 from shardforge.sql.plan.rules.inlining import inline_with
 from shardforge.sql.plan.rules.outputs import merge_without_outputs, source_without_outputs
 from shardforge.sql.plan.rules.pushdown import comparisons_for, push_below
 from shardforge.sql.plan.rules.subqueries import extract_from_assignments
-from shardforge.sql.plan.rules.turns import effects_in_turn
 from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
 from shardforge.sql.plan.unions import merged_parts
@@ -88,7 +88,7 @@ class Builder:
 
     # ---- dispatch --------------------------------------------------------------------------------
 
-    def build(self, relation: Relation, want: Want = ALL) -> Node:
+    def build(self, relation: Relation, want: Requirements = ALL) -> Node:
         """Plan a relation that the rules have already rewritten."""
         yield_point()
         if self._effort <= 0:
@@ -118,7 +118,7 @@ class Builder:
             self._sought,
         )
 
-    def _build(self, relation: Relation, want: Want) -> Node:
+    def _build(self, relation: Relation, want: Requirements) -> Node:
         self._effort -= 1
         context = self._context()
         match relation:
@@ -128,7 +128,7 @@ class Builder:
                 return read_table(context, scan, walk.conjuncts(condition), want)
             case tree.Filter(input=inner, condition=condition):
                 conditions = walk.conjuncts(condition)
-                more = Want(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
+                more = Requirements(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
                 if isinstance(inner, tree.Aggregate) and not want.order:
                     more = ALL  # a search for duplicates usually finds none, and hashing reads all groups faster
                 if isinstance(inner, tree.Window):
@@ -168,20 +168,20 @@ class Builder:
                 return merged
         return self._unordered(relation, want)
 
-    def _allowed(self, barrier: tree.AllowedRows, want: Want) -> Node:
+    def _allowed(self, barrier: tree.AllowedRows, want: Requirements) -> Node:
         self._barriers += 1
         plan = self.build(barrier.input, want)
         self._barriers -= 1
         return cleared(plan, barrier.number)
 
-    def _by_keys(self, barrier: tree.AllowedRows, conditions: list[tree.Expression], want: Want) -> Node | None:
+    def _by_keys(self, barrier: tree.AllowedRows, conditions: list[tree.Expression], want: Requirements) -> Node | None:
         """Plan a barrier so that calls and subqueries from above it narrow a scan below it. Returns None if unsafe."""
         down = comparisons_for(barrier, conditions)
         while down := (keys := BarrierKeys(down, barrier)).comparisons:
             share = self.estimates.share([part for part in conditions if part not in down])
             narrowed, off = push_below(barrier, down), self._off
             self._off = off | {"rival_indexes", "rival_joins"}  # a rival's start would depend on hidden rows
-            plan, self._off = self.build(narrowed, Want(want.order, want.rows / max(share, 1e-9))), off
+            plan, self._off = self.build(narrowed, Requirements(want.order, want.rows / max(share, 1e-9))), off
             plan = keys.without_filters(plan)
             if late := keys.run_by_rows(narrowed, plan):
                 down = [part for part in down if part not in late]
@@ -192,12 +192,12 @@ class Builder:
                 break
         return None
 
-    def _asked(self, relation: Relation, want: Want, keys: tuple[tree.SortKey, ...]) -> Node:
+    def _asked(self, relation: Relation, want: Requirements, keys: tuple[tree.SortKey, ...]) -> Node:
         """Plan an input that can provide only `keys`, a prefix of the requested order."""
         is_of_use = len(keys) == len(want.order) or (bool(keys) and want.few)
-        return self.build(relation, Want(keys, want.rows) if is_of_use else ALL)
+        return self.build(relation, Requirements(keys, want.rows) if is_of_use else ALL)
 
-    def _unordered(self, relation: Relation, want: Want) -> Node:
+    def _unordered(self, relation: Relation, want: Requirements) -> Node:
         if isinstance(relation, tree.SetOperation):
             return self._set_operation(relation, ALL if want.order else want)
         columns = columns_of(relation)
@@ -233,7 +233,7 @@ class Builder:
 
     # ---- one row at a time -----------------------------------------------------------------------
 
-    def _project(self, project: tree.Project, want: Want) -> Node:
+    def _project(self, project: tree.Project, want: Requirements) -> Node:
         used = walk.references(want.order)
         steady = {
             c: v for c, v in project.outputs if c in used and not (walk.is_volatile(v) or walk.has(v, LazyColumn))
@@ -242,7 +242,7 @@ class Builder:
             steady = {c: v for c, v in steady.items() if not sees(v, changes)}
         return steps.projected(self._asked(project.input, want, through(want, steady)), project.outputs)
 
-    def _project_set(self, project: tree.ProjectSet, want: Want) -> Node:
+    def _project_set(self, project: tree.ProjectSet, want: Requirements) -> Node:
         inner, outputs = one_set_deep(project, self.ids)
         passed = {column: value for column, value in outputs if isinstance(value, tree.ColumnRef)}
         keys = through(want, passed) if want.few and is_pure(outputs) else ()
@@ -257,7 +257,7 @@ class Builder:
         outputs = () if exists else tuple(output.column for output in subquery.query.outputs)
         if exists and isinstance(root, tree.Project):
             root = replace(root, outputs=())  # EXISTS does not need the values
-        inner = with_columns(self.build(root, Want(rows=1.0) if exists else ALL), outputs)
+        inner = with_columns(self.build(root, Requirements(rows=1.0) if exists else ALL), outputs)
         outer = free_columns(root)
         repeats = exists and bool(outer) and not steps.is_single(below)
         hashed = hashed_exists(self._context(), root, inner, outer) if repeats else None
@@ -283,7 +283,7 @@ class Builder:
             **figures,
         )
 
-    def _parameter(self, parameter: logical.Parameter, want: Want) -> Node:
+    def _parameter(self, parameter: logical.Parameter, want: Requirements) -> Node:
         one = nodes.ValuesScan(columns=(), rows=1.0, lists=((),))
         value = self._apply(one, logical.Apply(None, parameter.column, parameter.subquery, lazy=True))
         below = self.build(parameter.input, want)
@@ -291,7 +291,7 @@ class Builder:
         figures.update(startup=below.startup + value.cost, cost=below.cost + value.cost)
         return nodes.Parameter(columns=below.columns, input=below, value=value, **figures)
 
-    def _locked(self, relation: tree.LockRows, want: Want) -> Node:
+    def _locked(self, relation: tree.LockRows, want: Requirements) -> Node:
         below = self.build(relation.input, want)
         return nodes.LockRows(
             columns=below.columns,
@@ -305,7 +305,7 @@ class Builder:
 
     # ---- sets and WITH ---------------------------------------------------------------------------
 
-    def _set_operation(self, relation: tree.SetOperation, want: Want) -> Node:
+    def _set_operation(self, relation: tree.SetOperation, want: Requirements) -> Node:
         # A chain of thousands of set operations is a deep tree, so iterate down its left side instead of recursing.
         chain = [(relation, want if _appends(relation) else ALL)]
         while isinstance(inner := chain[-1][0].left, tree.SetOperation):
@@ -359,7 +359,7 @@ class Builder:
             positions=tuple(offsets[source] for _, source in scan.columns),
         )
 
-    def _with(self, relation: tree.With, want: Want) -> Node:
+    def _with(self, relation: tree.With, want: Requirements) -> Node:
         plans = tuple(self.cte(cte) for cte in relation.ctes)
         body = self.build(relation.body, want)
         cost = sum(cte.plan.cost + (0.0 if cte.step is None else cte.step.cost * _RECURSIONS) for cte in plans)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.costs import Want
+from shardforge.sql.plan.costs import Requirements
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.nodes import Node
@@ -47,7 +47,7 @@ class PlanContext:
     paths: KnownPaths
     off: frozenset[str]
     """The names of the rules and paths that the session has switched off."""
-    build: Callable[[Relation, Want], Node]
+    build: Callable[[Relation, Requirements], Node]
     """Plans a part of the statement."""
     hurried: bool
     """Whether the planning budget is used up, so that no part is planned a second time."""

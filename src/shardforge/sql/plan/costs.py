@@ -1,4 +1,4 @@
-"""Defines the cost model and `Want`, a parent's requirements for a plan. PURE.
+"""Defines the cost model and `Requirements`, a parent's requirements for a plan. PURE.
 
 The unit of cost is roughly one microsecond in the compiled build.
 """
@@ -40,7 +40,7 @@ _ROUTINE: Final = 30.0
 _CALLS: Final = (tree.Call, tree.ScalarArrayOp)
 
 
-class Want(NamedTuple):
+class Requirements(NamedTuple):
     """A parent's requirements for a plan: a sort order, and the number of rows that it will probably read.
 
     `Node.order` reports how many leading keys of the order the plan provides. A plan that provides none is optimized
@@ -56,7 +56,7 @@ class Want(NamedTuple):
         return self.rows < math.inf
 
 
-ALL: Final = Want()
+ALL: Final = Requirements()
 
 
 def cost_of_first(node: Node, rows: float) -> float:

@@ -15,8 +15,8 @@ from shardforge.sql.plan import logical, nodes
 from shardforge.sql.plan.comparisons import is_leakproof
 from shardforge.sql.plan.logical import columns_of, defined
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.rules.effect_order import effects_in_turn
 from shardforge.sql.plan.rules.subqueries import extract_from
-from shardforge.sql.plan.rules.turns import effects_in_turn
 from shardforge.sql.plan.steps import with_columns
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.dependent_keys import dependent_columns, dependent_keys, has_distinct_rows
 from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_repeatable, substitute, with_conditions
 from shardforge.sql.plan.nodes import Node
@@ -23,7 +23,7 @@ from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
 
 
-def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
+def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Requirements) -> Node:
     """Plan an aggregation."""
     below = context.build(aggregate.input, ALL)
     carried = {column for column, _ in aggregate.keys[len(aggregate.keys) - aggregate.determined :]}
@@ -43,7 +43,7 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
         order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)  # any order yields groups early
     if not want.few or not order:
         return hashing
-    ordered = context.build(aggregate.input, Want(order, want.rows * below.rows / rows))
+    ordered = context.build(aggregate.input, Requirements(order, want.rows * below.rows / rows))
     if not ordered.order:
         return hashing
     node = _node(aggregate, ordered, rows, carried)
@@ -55,7 +55,7 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
     return replace(node, order=0) if is_sure and costs.cost_of_first(node, want.rows) < hashing.cost else hashing
 
 
-def through(want: Want, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
+def through(want: Requirements, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
     """Translate the longest prefix of an order whose columns `values` defines into keys over a node's input."""
     keys: list[tree.SortKey] = []
     for key in want.order:
@@ -110,7 +110,7 @@ def _first_row(context: PlanContext, relation: Relation, call: tree.AggregateCal
     value, last = call.args[0], call.name == "max"
     key = tree.keyed(value, call.order)
     present = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
-    below = context.build(present, Want((tree.SortKey(key, descending=last, nulls_first=last),), 1.0))
+    below = context.build(present, Requirements((tree.SortKey(key, descending=last, nulls_first=last),), 1.0))
     if not below.order:
         return None
     cost = costs.cost_of_first(below, 1.0)
@@ -124,7 +124,7 @@ def _beside(left: Node, right: Node) -> Node:
     return nodes.NestedLoop(columns=columns, kind="inner", left=left, right=right, condition=None, **figures)
 
 
-def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> Node:
+def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Requirements) -> Node:
     """Plan DISTINCT or DISTINCT ON. Only DISTINCT ON preserves input order, so an ordered DISTINCT is run as one."""
     by_keys = not distinct.on and "group_by_keys" not in context.off
     if by_keys and has_distinct_rows(distinct.input):
@@ -138,9 +138,9 @@ def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> 
     rows = context.estimates.groups(on, whole.rows)
     below = whole
     if want.few and not distinct.on:
-        below = context.build(distinct.input, Want(want.order, want.rows * whole.rows / rows))
+        below = context.build(distinct.input, Requirements(want.order, want.rows * whole.rows / rows))
     elif want.few and not want.order:
-        below = context.build(distinct.input, Want(rows=want.rows * whole.rows / rows))
+        below = context.build(distinct.input, Requirements(rows=want.rows * whole.rows / rows))
     figures = steps.streaming(below, costs.KEEP, rows)
     compared = on if below.order or dependent else distinct.on
     return nodes.Distinct(columns=below.columns, input=below, on=compared, types=types, **figures)

@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, is_noticed, of_node
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
+from shardforge.sql.bind.tree.node import CachesNodes, tree_node
 
 RANKS: Final = frozenset(("row_number", "rank", "dense_rank"))
 """The window functions that need no later row, and whose values never decrease within a partition."""
@@ -19,7 +19,7 @@ Relation = Any
 
 
 @tree_node
-class Apply(KeepsNodes):
+class Apply(CachesNodes):
     """Adds a column to the input's rows that holds a subquery's value for each row.
 
     If `lazy` is set, the column holds only the values that the subquery needs from the row, and a `LazyColumn` runs the

@@ -10,7 +10,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS
 from shardforge.sql.plan.logical import is_repeatable
 from shardforge.sql.plan.nodes import Node, Top
@@ -24,21 +24,21 @@ _WALK_BONUS: Final = 1.5
 _BUDGET_MIN: Final = 1000
 
 
-def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
+def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> Node:
     """Plan LIMIT and OFFSET."""
     skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
     inner = limit.input
     ties: tuple[tree.SortKey, ...] = ()
     # The rows that a LIMIT keeps must not depend on the parent's order, so only its own sort receives that order.
-    taken = Want(want.order, skipped + min(count, math.inf if want.order else want.rows))
+    taken = Requirements(want.order, skipped + min(count, math.inf if want.order else want.rows))
     top = None if limit.limit is None or limit.with_ties else (limit.limit, limit.offset)
     if isinstance(inner, tree.Sort):
         below = _sort(context, inner, taken, top) if limit.with_ties else plan_sort(context, inner, taken, top)
         ties = inner.keys if limit.with_ties else ()
     elif isinstance(inner, tree.Project) and isinstance(inner.input, tree.Sort) and top is not None:
-        below = steps.projected(_sort(context, inner.input, Want(rows=taken.rows), top), inner.outputs)
+        below = steps.projected(_sort(context, inner.input, Requirements(rows=taken.rows), top), inner.outputs)
     else:
-        below = replace(context.build(inner, Want(rows=taken.rows)), order=0)
+        below = replace(context.build(inner, Requirements(rows=taken.rows)), order=0)
     if _leaves_a_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
         return below
     if limit.offset is None and not ties and isinstance(below, nodes.Project) and _can_wait(below):
@@ -90,7 +90,7 @@ def rows_in(expression: Expression | None, absent: float) -> float:
     return (isinstance(expression, tree.Param) and expression.expected) or UNKNOWN_ROWS
 
 
-def plan_sort(context: PlanContext, sort: tree.Sort, want: Want, top: Top | None = None) -> Node:
+def plan_sort(context: PlanContext, sort: tree.Sort, want: Requirements, top: Top | None = None) -> Node:
     """Plan ORDER BY. `top` is the LIMIT directly above it."""
     late = postponed(sort)
     if late is None:
@@ -99,8 +99,8 @@ def plan_sort(context: PlanContext, sort: tree.Sort, want: Want, top: Top | None
     return steps.projected(_sort(context, early, want, top), outputs)
 
 
-def _sort(context: PlanContext, sort: tree.Sort, above: Want, top: Top | None) -> Node:
-    want = Want(sort.keys, above.rows)
+def _sort(context: PlanContext, sort: tree.Sort, above: Requirements, top: Top | None) -> Node:
+    want = Requirements(sort.keys, above.rows)
     source = sort.input if top is None else first_of_each(sort, top)
     below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
     plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
@@ -114,13 +114,15 @@ def _sort(context: PlanContext, sort: tree.Sort, above: Want, top: Top | None) -
     return replace(plan, order=min(len(above.order), len(sort.keys)) if same is None else same)
 
 
-def _sorted(context: PlanContext, below: Node, want: Want, top: Top | None) -> Node:
+def _sorted(context: PlanContext, below: Node, want: Requirements, top: Top | None) -> Node:
     if top is not None:
         below = with_nearest(context.catalog, below, want.order[0], top)
     return steps.in_order(context.estimates, below, want, top)
 
 
-def _better(context: PlanContext, walking: Node, sorting: Node, want: Want, top: Top | None, source: object) -> Node:
+def _better(
+    context: PlanContext, walking: Node, sorting: Node, want: Requirements, top: Top | None, source: object
+) -> Node:
     """Choose the walk or the sort, or return a `Choice` of both if the estimates cannot decide."""
     walk_cost = cost_of_first(walking, want.rows)
     walks = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)

@@ -10,7 +10,7 @@ from typing import Any
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import costs, nodes
-from shardforge.sql.plan.costs import Want
+from shardforge.sql.plan.costs import Requirements
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.nodes import Node
 
@@ -73,7 +73,7 @@ def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns:
     return whole
 
 
-def rows_to_read(estimates: Estimates, node: Node, want: Want) -> float:
+def rows_to_read(estimates: Estimates, node: Node, want: Requirements) -> float:
     """Estimate how many rows the parent reads. If the plan provides only part of the order, that includes last ties."""
     if node.order >= len(want.order):
         return want.rows
@@ -82,13 +82,13 @@ def rows_to_read(estimates: Estimates, node: Node, want: Want) -> float:
     return want.rows + node.rows / estimates.groups((key.expression for key in want.order[: node.order]), node.rows)
 
 
-def in_order(estimates: Estimates, below: Node, want: Want, top: nodes.Top | None = None) -> Node:
+def in_order(estimates: Estimates, below: Node, want: Requirements, top: nodes.Top | None = None) -> Node:
     """Sort `below` as far as needed to provide the whole requested order. `top` limits the rows that are needed."""
     keys = want.order
     if below.order >= len(keys):
         return below
     if below.order:
-        ties = rows_to_read(estimates, below, Want(keys, 0.0))
+        ties = rows_to_read(estimates, below, Requirements(keys, 0.0))
         return nodes.TieSort(
             columns=below.columns,
             rows=below.rows,

@@ -8,13 +8,13 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.logical import Relation, is_repeatable, substitute
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.partitions import is_empty
 
 
-def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> Node | None:
+def merged_parts(context: PlanContext, union: tree.SetOperation, want: Requirements) -> Node | None:
     """Plan a merge in the requested order. Returns None if no part provides any of it, or if all rows will be read."""
     if not (want.order and want.few and _appends(union)) or "merge_append" in context.off or not is_repeatable(union):
         return None
@@ -24,7 +24,7 @@ def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> 
         own: dict[ColumnId, Expression] = {
             made: tree.ColumnRef(column, 0) for made, column in zip(union.columns, columns, strict=True)
         }
-        wanted = Want(substitute(want.order, own), want.rows)
+        wanted = Requirements(substitute(want.order, own), want.rows)
         plan = context.build(relation, wanted)
         if is_empty(plan):
             continue

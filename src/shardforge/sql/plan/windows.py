@@ -19,7 +19,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_key
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.logical import RANKS
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.sorts import rows_in
@@ -30,7 +30,9 @@ SHIFTS: Final = {"lag": -1, "lead": 1}
 _OF_FRAMES: Final = frozenset(("first_value", "last_value", "nth_value"))
 
 
-def plan_window(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression] = ()) -> Node:
+def plan_window(
+    context: PlanContext, window: tree.Window, want: Requirements, conditions: Sequence[Expression] = ()
+) -> Node:
     """Plan a window. Only the rows that satisfy `conditions` are needed."""
     whole = context.build(window.input, ALL)
     keys = (*(tree.SortKey(key, descending=False, nulls_first=False) for key in window.partition_by), *window.order_by)
@@ -45,7 +47,7 @@ def plan_window(context: PlanContext, window: tree.Window, want: Want, condition
     return streamed if is_cheaper else sorting
 
 
-def _shared_order(keys: Sequence[tree.SortKey], want: Want) -> int:
+def _shared_order(keys: Sequence[tree.SortKey], want: Requirements) -> int:
     """Return the length of the common prefix of `keys` and the requested order."""
     shared = min(len(keys), len(want.order))
     return next((n for n in range(shared) if keys[n] != want.order[n]), shared)
@@ -63,7 +65,9 @@ def _node(window: tree.Window, below: Node, figures: dict[str, Any]) -> nodes.Wi
     )
 
 
-def _streamed(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression]) -> Node | None:
+def _streamed(
+    context: PlanContext, window: tree.Window, want: Requirements, conditions: Sequence[Expression]
+) -> Node | None:
     """Plan the window over presorted input. Returns None if there is none, or if all rows would be read anyway."""
     early = all(_ends_early(call, window.frame) for _, call in window.calls)
     last = _last_rank(window, conditions) if early and not window.partition_by else None
@@ -73,11 +77,11 @@ def _streamed(context: PlanContext, window: tree.Window, want: Want, conditions:
     rows = min(want.rows, ranked) if order or not want.order else ranked
     if rows == math.inf or not (early or window.partition_by):
         return None
-    partition = Want(keys[: len(window.partition_by)])
-    below = context.build(window.input, Want(keys, rows))
+    partition = Requirements(keys[: len(window.partition_by)])
+    below = context.build(window.input, Requirements(keys, rows))
     if keys and not below.order:
         return None
-    below = steps.in_order(context.estimates, below, Want(keys, rows))
+    below = steps.in_order(context.estimates, below, Requirements(keys, rows))
     ahead = 1.0 if early else below.rows / context.estimates.groups((k.expression for k in partition.order), below.rows)
     node = _node(window, below, steps.streaming(below, costs.KEEP) | {"order": order})
     return replace(
@@ -99,7 +103,7 @@ def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
     return call.name in RANKS or call.name in SHIFTS or (call.name in _OF_FRAMES and frame.end != "unbounded_following")
 
 
-def _partition_order(window: tree.Window, want: Want) -> list[tree.SortKey]:
+def _partition_order(window: tree.Window, want: Requirements) -> list[tree.SortKey]:
     """Choose an order for the partition keys. Any order works, so it starts like the requested order if possible."""
     left, keys = list(window.partition_by), []
     for key in want.order:

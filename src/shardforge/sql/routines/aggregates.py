@@ -24,8 +24,8 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.aggregates.window import GrowingFrame
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.routines import Use
-from shardforge.sql.routines.conversion import Given
+from shardforge.sql.functions.routines import CallSite
+from shardforge.sql.routines.conversion import ParameterContext
 from shardforge.sql.types.registry import input_function
 
 type Computing = Callable[[Sequence[Any]], Any]
@@ -37,7 +37,7 @@ class Caller(NamedTuple):
 
     evaluation: EvalContext
     catalog: CatalogSnapshot
-    computing: Callable[[Use], Computing | None]
+    computing: Callable[[CallSite], Computing | None]
     """Finds a user-defined function that is a pure computation. Such a function is looked up once for all rows."""
 
 
@@ -76,23 +76,25 @@ class _Step:
         self._evaluation, self._strict = caller.evaluation, call.strict
         self._computing: Computing | None = None
         if call.proc >= FIRST_USER_OID and all(isinstance(arg, Param) for arg in made.args):
-            use = Use(call.proc, tuple(arg.type for arg in made.args), call.type, made.collation, domain=call.domain)
+            use = CallSite(
+                call.proc, tuple(arg.type for arg in made.args), call.type, made.collation, domain=call.domain
+            )
             self._computing = caller.computing(use)
 
     def __call__(self, *values: Any) -> Any:
         if self._computing is None:
-            return self._function((), Given(self._evaluation, values))
+            return self._function((), ParameterContext(self._evaluation, values))
         return None if self._strict and None in values else self._computing(values)
 
 
-def fold(caller: Caller, routine: Routine, use: Use, rows: Sequence[Sequence[Any]] | GrowingFrame) -> Any:
+def fold(caller: Caller, routine: Routine, use: CallSite, rows: Sequence[Sequence[Any]] | GrowingFrame) -> Any:
     """Compute the aggregate over `rows`. Its functions compare strings by the collation of its arguments."""
     frame = rows if isinstance(rows, GrowingFrame) else GrowingFrame(None, rows)
     frame.result = frame.result or (_value_of(caller, routine, use, frame),)
     return frame.result[0]
 
 
-def _value_of(caller: Caller, routine: Routine, use: Use, last: GrowingFrame) -> Any:
+def _value_of(caller: Caller, routine: Routine, use: CallSite, last: GrowingFrame) -> Any:
     aggregate, types = routine.aggregate, use.arg_types
     assert aggregate is not None, "asked of aggregates"
     declared = [parameter.type_oid for parameter in inputs(routine)]

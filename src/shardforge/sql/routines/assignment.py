@@ -19,7 +19,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression, OutputColumn, Param, SubscriptAssignment
 from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.routines.conversion import Given, as_row, converted
+from shardforge.sql.routines.conversion import ParameterContext, as_row, converted
 from shardforge.sql.routines.extra_checks import extra_check, is_on
 from shardforge.sql.routines.fragments import Rows, domain_of, value_of, with_collations
 from shardforge.sql.routines.frame import Frame
@@ -59,7 +59,7 @@ def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> 
     rules = variable.rules
     if rules is None or not frame.host.holds(rules[1]):
         rules = variable.rules = frame.host.recorded(partial(_domain_rules, variable))
-    return rules[0]((), Given(frame.context, (value,)))
+    return rules[0]((), ParameterContext(frame.context, (value,)))
 
 
 def with_checked_fields(frame: Frame, value: Any, type_oid: int, columns: Sequence[OutputColumn] = ()) -> Any:
@@ -216,7 +216,7 @@ async def _assign_elements(frame: Frame, target: Target, fragment: Fragment) -> 
             given.append(index)
         places.append((pair[0], pair[1]))
     assignment = SubscriptAssignment(Param(0, array_type), tuple(places), target.is_slice, Param(1, wanted), array_type)
-    made = compile_expression(assignment, {})((), Given(frame.context, given))
+    made = compile_expression(assignment, {})((), ParameterContext(frame.context, given))
     put(frame, Target(target.slot, target.fields), made, array_type)
 
 

@@ -32,13 +32,13 @@ from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go, mapped
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.routines import Use
+from shardforge.sql.functions.routines import CallSite
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.routines.aggregates import Caller, Computing, fold
 from shardforge.sql.routines.assignment import in_domain, put, with_checked_fields
 from shardforge.sql.routines.compilation import Types, compiled_for, read
-from shardforge.sql.routines.conversion import Given, converted
+from shardforge.sql.routines.conversion import ParameterContext, converted
 from shardforge.sql.routines.fragments import Value, check_volatility, meaning_of, truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.host import Host
@@ -178,7 +178,7 @@ class Routines:
         self._bodies.put(key, body)
         return body
 
-    def _body(self, routine: Routine, use: Use) -> Compiled:
+    def _body(self, routine: Routine, use: CallSite) -> Compiled:
         return self._kept(routine, use, lambda environment: _compiled_for(routine, use, environment))
 
     def _routine(self, oid: int) -> Routine:
@@ -192,13 +192,13 @@ class Routines:
 
     # ---- functions -------------------------------------------------------------------------------
 
-    def call(self, use: Use, values: Sequence[Any]) -> Any:
+    def call(self, use: CallSite, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression."""
         self._host.context()  # refresh the context
         function = self._computing(use)
         return wait_here(self._called(use, values)) if function is None else function(values)
 
-    def _computing(self, use: Use) -> Computing | None:
+    def _computing(self, use: CallSite) -> Computing | None:
         """The fast path for an SQL function that is a pure computation. Auditing requires the general path."""
         routine = self._routine(use.oid)
         if routine.language != "sql" or self._host.settings.audit is not None or _differs(routine):
@@ -216,7 +216,7 @@ class Routines:
         try:
             if plan.needs and self._host.access is not None:  # a qualified name can require USAGE on its schema
                 self._host.access.check(plan.needs)
-            return plan.function((), Given(evaluation, values))
+            return plan.function((), ParameterContext(evaluation, values))
         except RecursionError:
             raise too_deep() from None
         except DatabaseError as error:
@@ -229,7 +229,7 @@ class Routines:
                 self._frames.pop()
             raise
 
-    def call_lazily(self, use: Use, argument: Callable[[int], Any]) -> Any:
+    def call_lazily(self, use: CallSite, argument: Callable[[int], Any]) -> Any:
         """Like `call`, for a non-strict function. A single-expression body evaluates only the arguments it needs."""
         routine, arguments = self._routine(use.oid), Arguments(argument, len(use.arg_types))
         plan = self._body(routine, use).expression if routine.language == "sql" else None
@@ -238,7 +238,7 @@ class Routines:
         if plan.needs and self._host.access is not None:
             self._host.access.check(plan.needs)
         try:
-            return plan.function((), Given(self._host.context().eval, arguments))
+            return plan.function((), ParameterContext(self._host.context().eval, arguments))
         except RecursionError:
             raise too_deep() from None
 
@@ -247,7 +247,7 @@ class Routines:
 
         Raises: 0A000 unless it is read-only.
         """
-        name = self.call(Use(OPEN_QUERY, (oids.TEXT,), oids.TEXT), (text,))
+        name = self.call(CallSite(OPEN_QUERY, (oids.TEXT,), oids.TEXT), (text,))
         cursor = self._host.cursors.pop(name)
         try:
             return cursor.columns, _taken(wait_here(cursor.forward(None)))
@@ -265,7 +265,7 @@ class Routines:
         """Check the fields of a row that a function built against their domains. Raises: 23502, 23514."""
         self.field_domains.check(row, type_oid)
 
-    def call_on_demand(self, use: Use, values: Sequence[Any]) -> Iterator[Any]:
+    def call_on_demand(self, use: CallSite, values: Sequence[Any]) -> Iterator[Any]:
         """Iterate over a set-returning function's values, for a select list. The iterator must be closed.
 
         As in PostgreSQL, the last query of an SQL function runs only as far as its rows are consumed.
@@ -281,7 +281,7 @@ class Routines:
             while (more := wait_here(self._in_body(routine, resume))) is not None:
                 yield from more
 
-    async def _called(self, use: Use, values: Sequence[Any], *, on_demand: bool = False) -> Any:
+    async def _called(self, use: CallSite, values: Sequence[Any], *, on_demand: bool = False) -> Any:
         routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
@@ -310,7 +310,7 @@ class Routines:
         finally:
             self._host.context()  # restore the caller's name resolution
 
-    async def _call(self, routine: Routine, use: Use, values: Sequence[Any], on_demand: bool) -> Any:
+    async def _call(self, routine: Routine, use: CallSite, values: Sequence[Any], on_demand: bool) -> Any:
         frame = Frame(self._body(routine, use), self._host, self._host.context().eval, tuple(values))
         frame.on_demand = on_demand
         return await self._result(frame)
@@ -456,10 +456,10 @@ class Routines:
             if parameter.mode == "o":
                 continue
             function = compile_expression(argument, {})
-            given = Given(context.eval, params)
+            given = ParameterContext(context.eval, params)
             values.append(function((), given))
             types.append(argument.type)
-        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type, procedure.bound.collation))
+        body = self._body(routine, CallSite(routine.id, tuple(types), routine.result_type, procedure.bound.collation))
         frame = Frame(body, self._host, context.eval, tuple(values))
         frame.atomic = atomic or bool(routine.settings) or routine.security_definer
         run = partial(self.run, frame)
@@ -517,7 +517,7 @@ class Routines:
         await self.run(frame)
 
 
-def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
+def _compiled_for(routine: Routine, use: CallSite, environment: BindEnvironment) -> Compiled:
     body = compiled_for(routine, use, environment)
     compile_as_expression(body, environment)
     return body

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name, routine_name
-from shardforge.sql.functions.routines import Use
+from shardforge.sql.functions.routines import CallSite
 from shardforge.sql.parse import parse, parse_type_name
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.parse.lexemes import words
@@ -205,7 +205,7 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
     return body
 
 
-def compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
+def compiled_for(routine: Routine, use: CallSite, environment: BindEnvironment) -> Compiled:
     """Compile the routine for one call, with that call's collation and column definition list."""
     body = compiled(_in_domain(routine, use.domain), use.arg_types, use.result_type, environment)
     if use.domain:  # errors show the declared types

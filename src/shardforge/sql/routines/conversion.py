@@ -21,7 +21,7 @@ from shardforge.sql.types.registry import is_row_type, output_function
 from shardforge.sql.types.values import Record
 
 
-class Given:
+class ParameterContext:
     """The evaluation context of an expression over parameters."""
 
     __slots__ = ("eval", "outer", "params")
@@ -52,7 +52,7 @@ def converted(value: Any, source: int, target: int, typmod: int, context: EvalCo
         return value
     if isinstance(value, Record) and is_row_type(target):
         return value if source == target else as_row(value, composite_fields(context.settings, target), context)
-    return _function(source, target, typmod)((), Given(context, (value,)))
+    return _function(source, target, typmod)((), ParameterContext(context, (value,)))
 
 
 def as_row(value: Record | None, fields: Sequence[tuple[str, int, int]], context: EvalContext) -> Record:

@@ -32,8 +32,8 @@ from shardforge.sql.bind.effects import (
 )
 from shardforge.sql.bind.query.locking import LOCK_CLAUSES
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
+from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.form import sql_of
-from shardforge.sql.catalog.expressions.places import expressions_of
 from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.routines import STORED_ROUTINE, RoutineIndex
 from shardforge.sql.parse import Node, parse, parse_type_name

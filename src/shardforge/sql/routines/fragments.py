@@ -39,7 +39,7 @@ from shardforge.sql.routines.conversion import cast
 from shardforge.sql.routines.effects import require_query
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Dynamic, Fragment
-from shardforge.sql.routines.variables import UNCOLLATED, Meaning, Names, Shape, Variable
+from shardforge.sql.routines.variables import UNCOLLATED, Names, Shape, Variable, VariableResolver
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
@@ -111,12 +111,12 @@ def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
     return not plan.origins or all(values[slot].columns == columns for slot, columns in plan.origins.items())
 
 
-def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
+def meaning_of(frame: Frame, fragment: Fragment) -> VariableResolver:
     """The names in scope for a fragment of the running body."""
     body = frame.body
     records = {slot: (v.names, v.types, v.collations) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
     columns = {slot: frame.values[slot].columns for slot in records}
-    return Meaning(
+    return VariableResolver(
         fragment.names, body.variables, records, preferred=body.preferred, collation=body.collation, columns=columns
     )
 
@@ -385,7 +385,7 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
         tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
         collations += [""] * len(tables.relations)
         given = [Variable("", oid, collation=name) for oid, name in zip(types, collations, strict=True)]
-        variables = Meaning(tables, given, {})
+        variables = VariableResolver(tables, given, {})
     found, fragment = Rows((), [], 0), Fragment(text, tables, dynamic.text.line, is_statement=True)
     statements = parse(text)
     if most == AS_FETCHED and len(statements) > 1:

@@ -10,7 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.spilling.held_rows import HeldRows
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.routines.conversion import Given
+from shardforge.sql.routines.conversion import ParameterContext
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.syntax import Block, Fragment, Return
 from shardforge.sql.routines.variables import Fields, Variable
@@ -103,7 +103,7 @@ class Frame:
         self.context = context
         self.types = [variable.type for variable in body.variables]
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
-        self.given = Given(context, self.values)
+        self.given = ParameterContext(context, self.values)
         self.ready: dict[Fragment, Function] = {}
         """Expressions that can be called without revalidation: they have no side effects, and return the
         target type.

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
 from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.functions.routines import Use
+from shardforge.sql.functions.routines import CallSite
 from shardforge.sql.plan.constants import fails_when_planned
 from shardforge.sql.plan.logical import ColumnIds, is_computed
 from shardforge.sql.plan.paths.indexed import texts_of
@@ -109,7 +109,7 @@ class _Inlining:
         self._last_column = self._last_cte = self._nodes = 0
         self._indexed: set[int] = set()
         """The functions used in indexes of the statement's tables. Inlining them would prevent the index match."""
-        self._bodies: dict[Use, _Body | None] = {}
+        self._bodies: dict[CallSite, _Body | None] = {}
         self._subqueries: list[tuple[tree.FunctionScan, tree.Relation]] = []
         self.taken: dict[int, BindEnvironment] = {}
         """The environments of the inlined bodies, by id()."""
@@ -279,9 +279,9 @@ class _Inlining:
         return inlined
 
 
-def _use(call: tree.Call) -> Use:
+def _use(call: tree.Call) -> CallSite:
     types = tuple(arg.type for arg in call.args)
-    return Use(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
+    return CallSite(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
 
 def _passes_null(node: Any) -> bool:

@@ -18,7 +18,7 @@ from shardforge.sql.bind.tree import FieldSelect, OutputColumn, Param
 from shardforge.sql.catalog.descriptors import Column, fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.routines.conversion import Given, converted
+from shardforge.sql.routines.conversion import ParameterContext, converted
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.variables import Fields, domain_of_column
 from shardforge.sql.types import oids
@@ -59,7 +59,7 @@ class FieldDomains:
         for rule in self.rules(type_oid):
             column = columns[rule.place] if rule.domain and rule.place < len(columns) else None
             if column is None or domain_of_column(self._host.catalog, column, checked=True) != rule.domain:
-                rule.check((), Given(self._host.context().eval, (row,)))
+                rule.check((), ParameterContext(self._host.context().eval, (row,)))
 
     def columns_of(self, row: Record, type_oid: int) -> Sequence[OutputColumn | Column]:
         """The columns that a row's values come from: those of its query, or else the fields of its type."""
@@ -70,7 +70,7 @@ class FieldDomains:
         """Check the one field that was assigned, unless it has this `domain` already. Raises: 23502, 23514."""
         for rule in self.rules(type_oid):
             if rule.place == place and not (domain and domain == rule.domain):
-                rule.check((), Given(self._host.context().eval, (row,)))
+                rule.check((), ParameterContext(self._host.context().eval, (row,)))
 
     def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
         """Check the changed fields of a row that a trigger built without assignments.
@@ -79,7 +79,7 @@ class FieldDomains:
         """
         for rule in self.rules(type_oid):
             if row[rule.place] != before[rule.place]:
-                rule.check((), Given(self._host.context().eval, (row,)))
+                rule.check((), ParameterContext(self._host.context().eval, (row,)))
 
 
 def _bind_rules(type_oid: int, environment: BindEnvironment) -> list[_Rule]:

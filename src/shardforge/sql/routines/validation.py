@@ -28,7 +28,7 @@ from shardforge.sql.routines.python import PYTHON, check
 from shardforge.sql.routines.symbols import OF_SYMBOLS
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.triggers import trigger_body
-from shardforge.sql.routines.variables import Meaning
+from shardforge.sql.routines.variables import VariableResolver
 from shardforge.sql.stored.rules import select
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type, is_row_type, type_by_oid
@@ -187,7 +187,9 @@ def _only_select(body: Compiled) -> Statement | None:
 
 def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:
     environment.parameter_types = [variable.type for variable in body.variables]
-    environment.variables = Meaning(fragment.names, body.variables, {}, preferred="column", collation=body.collation)
+    environment.variables = VariableResolver(
+        fragment.names, body.variables, {}, preferred="column", collation=body.collation
+    )
 
 
 def _answer(node: Node, environment: BindEnvironment) -> Node | None:

@@ -102,7 +102,7 @@ def row_fields(catalog: CatalogSnapshot, type_oid: int) -> Fields | None:
     return tuple((c.name, c.type_oid, c.typmod) for c in relation.columns if not c.dropped and not c.hidden)
 
 
-class Meaning:
+class VariableResolver:
     """Resolves variable names for the binder at one point in a body, using the records' current fields."""
 
     def __init__(

@@ -37,7 +37,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.cluster.activity import DETAILS, DOING, PROGRESSING, RECEIVING, SENDING
 from shardforge.sql.session.cluster.lock_view import LockView
-from shardforge.sql.session.cluster.statistics import Reading, all_others, counted_oids
+from shardforge.sql.session.cluster.statistics import CounterSnapshot, all_others, counted_oids
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.resources.large_objects import LargeObjects
 from shardforge.sql.session.settings.values import Settings
@@ -60,7 +60,7 @@ class Introspection:
         self._objects = large_objects
         self._positions: dict[int, Position] = {}
         self._large_objects: list[LargeObject] | None = None
-        self._reading: Reading | None = None
+        self._reading: CounterSnapshot | None = None
         self._lock_view: LockView | None = None
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
@@ -176,9 +176,9 @@ class Introspection:
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
     @property
-    def _counters(self) -> Reading:
+    def _counters(self) -> CounterSnapshot:
         if self._reading is None:
-            self._reading = Reading(self.session.instance)
+            self._reading = CounterSnapshot(self.session.instance)
         return self._reading
 
     def log_totals(self) -> LogTotals:

@@ -58,7 +58,7 @@ from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.session.transaction.numbers import SessionNumbers
 from shardforge.sql.session.transaction.read_only import refusal
-from shardforge.sql.session.transaction.repetition import repeated
+from shardforge.sql.session.transaction.retry import repeated
 from shardforge.sql.session.transaction.table_locks import lock_tables, would_wait
 
 CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client

@@ -38,7 +38,7 @@ from shardforge.sql.session.reading.rights import Reader
 from shardforge.sql.session.reading.stale_reads import StaleReading
 from shardforge.sql.session.results.cursors import Cursor
 from shardforge.sql.session.runner import Runner
-from shardforge.sql.session.settings.names import Names, names_of
+from shardforge.sql.session.settings.names import NameScope, names_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.shared.channels import SessionChannels
 from shardforge.sql.session.shared.sequence_use import SequenceUse
@@ -105,8 +105,8 @@ class SessionState(Process):
         self._context_version = 0
         """The catalog version at the last call of `statement_context`."""
         self._catalog_functions: CatalogFunctions | None = None
-        self._functions_for: Names | None = None
-        self._known_names: Names | None = None
+        self._functions_for: NameScope | None = None
+        self._known_names: NameScope | None = None
         self.stale = StaleReading(instance, settings, self._current_catalog, self.reader) if instance.is_stale else None
         """The state of stale reads, if the session's instance serves stale reads."""
         self.bulk = Chooser(instance.workers, settings.bulk_work)
@@ -186,7 +186,7 @@ class SessionState(Process):
         role = self.catalog.role_named(user)
         return role is not None and role.id in access.roles
 
-    def names(self) -> Names:
+    def names(self) -> NameScope:
         """Return the current name resolution scope. The same object is returned until the scope changes."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.meaning_version:
@@ -214,7 +214,7 @@ class SessionState(Process):
         """Return the name resolution scope, which is part of the cache key of a compiled routine body."""
         return self.names().scope
 
-    def holds(self, dependencies: Dependencies, names: Names | None = None) -> bool:
+    def holds(self, dependencies: Dependencies, names: NameScope | None = None) -> bool:
         """Whether the recorded dependencies are still valid: the objects and settings are unchanged since binding."""
         names = names or self.names()
         if dependencies is names.held:
@@ -274,7 +274,7 @@ class SessionState(Process):
         if not self.muted and (not self.installing or severity in ("WARNING", "INFO")):
             self.notices.append((severity, QueryError(message, sqlstate, **fields)))
 
-    def context(self, names: Names | None = None) -> ExecContext:
+    def context(self, names: NameScope | None = None) -> ExecContext:
         """Return the execution context. It is created once, and updated for each statement."""
         context = self._context
         if context is None:
@@ -325,7 +325,7 @@ class SessionState(Process):
         context = self._context
         return (self.context() if context is None else context).account()
 
-    def check_privileges(self, prepared: Prepared, names: Names | None = None) -> None:
+    def check_privileges(self, prepared: Prepared, names: NameScope | None = None) -> None:
         """Raise 42501 unless the current user may run this statement.
 
         For stale reads, `StaleReading.refusal` also checks the current privileges.
@@ -355,14 +355,14 @@ class SessionState(Process):
         if self.settings.audit is not None:
             await self.auditor.log_use(kind, needs)
 
-    def statement_context(self, names: Names | None = None) -> ExecContext:
+    def statement_context(self, names: NameScope | None = None) -> ExecContext:
         """Return the context for a new statement, and record the catalog version for `has_same_catalog`."""
         names = names or self.names()
         self.routines.bound = names.catalog.routines if self.overlay is None else None
         self._context_version = names.version
         return self.context(names)
 
-    def catalog_functions(self, names: Names | None = None) -> CatalogFunctions:
+    def catalog_functions(self, names: NameScope | None = None) -> CatalogFunctions:
         """Return the catalog interface for SQL functions. It is rebuilt when the catalog or search path changes."""
         names, known = names or self.names(), self._catalog_functions
         if known is None or self._functions_for is not names:

@@ -5,7 +5,7 @@ legacy format of release 0.6.0. `shown`, `definitions` and `printer` turn stored
 pg_get_constraintdef, pg_get_viewdef and similar functions. `rules` applies rewrite rules to parse trees.
 
 `references` declares every oid in a descriptor and in its stored text. A restore or a database copy assigns new oids.
-`numbers` rewrites them in descriptors, and `copied_pairs` in keys and rows.
+`oid_map` rewrites them in descriptors, and `copied_pairs` in keys and rows.
 """
 
 INTERRUPTIBLE = True  # the alarm may interrupt it: it uses only its statement and a catalog snapshot

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, stora
 from shardforge.sql.catalog.large_objects import METADATA, LargeObject
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.snapshot import PG_TOAST
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.sql.stored.reg_values import UNCHANGED, RegMap, changed_indexes, mapped
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
@@ -54,13 +54,13 @@ def _place(table: int, index: int) -> bytes:
     return table.to_bytes(4, "big") + index.to_bytes(4, "big")
 
 
-def _rows(old: Table, new: Table, numbers: Numbers, regs: RegMap) -> _Conversion | None:
+def _rows(old: Table, new: Table, numbers: OidMap, regs: RegMap) -> _Conversion | None:
     """Build a function that renumbers the oids in a stored row. Returns None if the table's rows contain none."""
     layout, named = old.layouts[-1], regs.columns.get(old.id, ())
     has_roles = (old.schema_id, old.name) == (PG_TOAST, METADATA)
     if not named and not (numbers.changes_any and (has_roles or any(oid in RECORD_OIDS for _, oid in layout))):
         return None
-    codec, objects = RowCodec(old.layouts, missing_values(old)), Numbers(regs.oids)
+    codec, objects = RowCodec(old.layouts, missing_values(old)), OidMap(regs.oids)
     changed = changed_indexes(new, named)
     row_key = _key_maker(new, new.indexes[0]) if changed and changed[0].primary else None
     entry_keys = [_key_maker(new, index) for index in changed if not index.primary]
@@ -104,7 +104,7 @@ class Keys:
     def __init__(
         self,
         tables: Iterable[tuple[Table, Table]],
-        numbers: Numbers,
+        numbers: OidMap,
         left_out: Places = frozenset(),
         regs: RegMap = UNCHANGED,
     ) -> None:

@@ -10,8 +10,8 @@ from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Table, Trigger
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext, value_table
 from shardforge.sql.catalog.expressions.form import has_bindings
-from shardforge.sql.catalog.expressions.places import Place, value_table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, object_name
@@ -69,7 +69,10 @@ class Definitions:
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""
         return expression_text(
-            self._reader, text, Place(table if not has_bindings(text) or has_columns(text) else None), Style(pretty)
+            self._reader,
+            text,
+            ExpressionContext(table if not has_bindings(text) or has_columns(text) else None),
+            Style(pretty),
         )
 
     def expression_alone(self, text: str) -> str:
@@ -77,7 +80,7 @@ class Definitions:
         domains = self._snapshot.domains() if has_bindings(text) and has_columns(text) else ()
         own = next((one for one in domains if any(check.expression == text for check in one.checks)), None)
         return expression_text(
-            self._reader, text, Place(None if own is None else value_table(own.type_oid, own.typmod))
+            self._reader, text, ExpressionContext(None if own is None else value_table(own.type_oid, own.typmod))
         )
 
     def collation(self, kept: str) -> str:

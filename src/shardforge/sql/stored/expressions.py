@@ -16,11 +16,12 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.definitions import MARK, NewDefinition, Node, assigned, is_unbound, marked, stored_expression
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.routines import operator_by_oid
-from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.tables import NEXTVAL, SYSTEM_COLUMNS
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Sequence, Table, fields_of
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext, value_table
 from shardforge.sql.catalog.expressions.form import (
     OWN_ROW,
     PART,
@@ -30,7 +31,6 @@ from shardforge.sql.catalog.expressions.form import (
     packed,
     unpacked,
 )
-from shardforge.sql.catalog.expressions.places import Place, value_table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import deparse_expression, parse_expression
@@ -43,7 +43,7 @@ from shardforge.sql.types.registry import is_row_type
 class NewExpression:
     """An expression that is being bound for the first time. Binding its `node` records what its names resolve to."""
 
-    def __init__(self, node: Node, place: Place, *, is_spelled: bool = False) -> None:
+    def __init__(self, node: Node, place: ExpressionContext, *, is_spelled: bool = False) -> None:
         """An untyped literal or ROW takes the type of `place`. `is_spelled` means it comes from the legacy format."""
         self._place = place
         self.definition = NewDefinition()
@@ -143,7 +143,9 @@ def _call(name: tuple[str, ...]) -> Node:
 class _Normalizer:
     """Normalizes references to the current row to one spelling: `a` and `pg_row.*`, or `new.a` and `new.*`."""
 
-    def __init__(self, place: Place, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]) -> None:
+    def __init__(
+        self, place: ExpressionContext, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]
+    ) -> None:
         self._of_trigger = place.of_trigger
         self._columns = [] if place.table is None else [column.name for column in fields_of(place.table)]
         self._functions = {name.written for name in recorded.names if name.sort is Sort.FUNCTION}
@@ -264,7 +266,7 @@ def with_row_expanded(node: Node, table: Table) -> Node:
 # ---- binding -------------------------------------------------------------------------------------
 
 
-def bind_at(place: Place, expression: str | Node, env: BindEnvironment) -> tree.Expression:
+def bind_at(place: ExpressionContext, expression: str | Node, env: BindEnvironment) -> tree.Expression:
     """Bind an expression in its context, with an assignment cast to the context's type."""
     if place.table is None and place.type:
         return bind_default(expression, Column(0, "", place.type), env)
@@ -276,7 +278,7 @@ def bind_at(place: Place, expression: str | Node, env: BindEnvironment) -> tree.
     return bind_table_expression(expression, replace(table, inheritance=None), env, as_text=env.keep_conversions)
 
 
-def are_alike(env: BindEnvironment, place: Place, one: str | None, other: str | None) -> bool:
+def are_alike(env: BindEnvironment, place: ExpressionContext, one: str | None, other: str | None) -> bool:
     """Whether two stored expressions are equivalent in a context, regardless of how they were written."""
     if one == other or one is None or other is None:
         return one == other

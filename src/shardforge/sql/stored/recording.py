@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.definitions import MARK, NewDefinition, Node, marked
-from shardforge.sql.bind.meanings import Meanings
+from shardforge.sql.bind.meanings import Resolutions
 from shardforge.sql.bind.routines import operator_by_oid
 from shardforge.sql.bind.tree import BoundStatement
 from shardforge.sql.catalog.bindings import Sort
@@ -26,15 +26,15 @@ class Recording:
 
     def __init__(self, environment: BindEnvironment, routine: str = "") -> None:
         self.definition = NewDefinition(routine)
-        self.environment = environment.for_definition(Meanings())
+        self.environment = environment.for_definition(Resolutions())
 
     def own(self, tree: Node) -> Node:
         """Copy a tree, marking it so that its names are recorded when it is bound."""
-        return marked(_written_out(Meanings(), tree), self.definition)
+        return marked(_written_out(Resolutions(), tree), self.definition)
 
     def bind(self, statement: Node) -> BoundStatement:
         """Bind a statement that contains trees from `own`."""
-        self.environment.meanings = Meanings()  # the nodes of an earlier statement may be freed
+        self.environment.meanings = Resolutions()  # the nodes of an earlier statement may be freed
         return bind_statement(statement, self.environment)
 
     def uses(self, types: Iterable[int] = ()) -> Uses:
@@ -72,7 +72,7 @@ def written_out(environment: BindEnvironment, tree: Node) -> Node:
     return made
 
 
-def _written_out(meanings: Meanings, node: Any) -> Any:
+def _written_out(meanings: Resolutions, node: Any) -> Any:
     if isinstance(node, list):
         return [done for item in node for done in _entries(meanings, item)]
     if not isinstance(node, dict):
@@ -84,7 +84,7 @@ def _written_out(meanings: Meanings, node: Any) -> Any:
     return {key: _written_out(meanings, value) for key, value in node.items() if key != MARK}
 
 
-def _entries(meanings: Meanings, item: Any) -> list[Any]:
+def _entries(meanings: Resolutions, item: Any) -> list[Any]:
     """An entry of a list, or the entries that its `*` expands to."""
     if not isinstance(item, dict):
         return [item]

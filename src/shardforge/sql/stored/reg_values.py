@@ -19,7 +19,7 @@ from shardforge.sql.catalog import descriptors as d
 from shardforge.sql.catalog.indexes import NEAREST, Index
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
-from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.oid_map import OidMap
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array, Record
 
@@ -146,7 +146,7 @@ def _obstacles(table: d.Table, columns: Collection[int]) -> Iterator[str]:
         yield "the partition key"
 
 
-def mapped(value: Any, oid: int, numbers: Numbers) -> Any:
+def mapped(value: Any, oid: int, numbers: OidMap) -> Any:
     """Remap the reg values within a value of the type `oid`."""
     if value is None:
         return None

@@ -1,6 +1,6 @@
 """The text form, binary form and construction of ranges and multiranges over any ordered type.
 
-`Bounds` holds the operations for the ranges of one type. Range bounds are compared as `Place` tuples of the form (1,
+`Bounds` holds the operations for the ranges of one type. Range bounds are compared as `BoundKey` tuples of the form (1,
 the value's sort key, side), where side is -1 for just before the value, 0 for the value itself and 1 for just after it.
 An infinite lower bound is (0,), and an infinite upper bound is (2,). For example, `[1,5)` extends from (1, 1, 0) to (1,
 5, -1). Ranges of integers and dates are canonicalized to the form `[a,b)`.
@@ -33,9 +33,9 @@ EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF
 EMPTY: Final = Range(EMPTY_FLAG, None, None)
 
-type Place = tuple[Any, ...]
-_FIRST: Final[Place] = (0,)
-_LAST: Final[Place] = (2,)
+type BoundKey = tuple[Any, ...]
+_FIRST: Final[BoundKey] = (0,)
+_LAST: Final[BoundKey] = (2,)
 
 
 # ---- bounds --------------------------------------------------------------------------------------
@@ -99,19 +99,19 @@ class Bounds:
         flags |= UPPER_INF if upper is None else UPPER_INC * upper_inc
         return Range(flags, lower, upper)
 
-    def begin(self, value: Range) -> Place:
+    def begin(self, value: Range) -> BoundKey:
         """The position of a non-empty range's lower bound."""
         return _FIRST if value.lower is None else (1, self.key(value.lower), 0 if value.flags & LOWER_INC else 1)
 
-    def end(self, value: Range) -> Place:
+    def end(self, value: Range) -> BoundKey:
         """The position of a non-empty range's upper bound."""
         return _LAST if value.upper is None else (1, self.key(value.upper), 0 if value.flags & UPPER_INC else -1)
 
-    def sort_key(self, value: Range) -> Place:
+    def sort_key(self, value: Range) -> BoundKey:
         """range_cmp's order: empty ranges first."""
         return (0,) if value.flags & EMPTY_FLAG else (1, self.begin(value), self.end(value))
 
-    def touches(self, end: Place, begin: Place) -> bool:
+    def touches(self, end: BoundKey, begin: BoundKey) -> bool:
         """Whether a range's end and another's start are adjacent, with neither a gap nor an overlap."""
         return end[:2] == begin[:2] and (end[2] == 0) != (begin[2] == 0)
 
@@ -140,7 +140,7 @@ class Bounds:
         first = a if self.begin(a) < self.begin(b) else b
         return spanning(first, a if self.end(a) > self.end(b) else b)
 
-    def holder(self, ranges: Sequence[Range], place: Place) -> Range | None:
+    def holder(self, ranges: Sequence[Range], place: BoundKey) -> Range | None:
         """Return the last of the sorted ranges that starts at or before `place`, or None."""
         found = bisect_right(ranges, place, key=self.begin)
         return ranges[found - 1] if found else None
@@ -390,7 +390,7 @@ def multirange_codec(oid: int) -> Codec:
 
         return sent
 
-    def sort_key(value: Multirange) -> Sequence[Place]:
+    def sort_key(value: Multirange) -> Sequence[BoundKey]:
         return frozen(map(bounds.sort_key, each(value)))
 
     return Codec(oid, reader, writer, receiver, sender, sort_key=sort_key)

@@ -216,7 +216,7 @@ class Not(NamedTuple):
     arg: Query
 
 
-class Both(NamedTuple):
+class BinaryOperator(NamedTuple):
     """`&`, `|`, or `<n>` for a phrase with a distance."""
 
     op: str
@@ -225,7 +225,7 @@ class Both(NamedTuple):
     distance: int = 0
 
 
-Query = Word | Not | Both
+Query = Word | Not | BinaryOperator
 
 _TOKEN: Final = TokenPattern(
     with_wide_blanks(
@@ -310,7 +310,7 @@ def read_query(text: str, operand: Operand) -> Query | None:
                     f"distance in phrase operator must be an integer value between zero and {POSITION_MAX} inclusive",
                     "22023",
                 )
-            left = Both(op, left, right, steps)
+            left = BinaryOperator(op, left, right, steps)
 
     tree = binary(1)
     if len(tokens) != 1:
@@ -487,7 +487,7 @@ def _query_receiver(settings: TypeSettings) -> Receive:
                 at += 2
             op = next(op for op, number in _CODES.items() if number == code)
             right = item()
-            return Both(op, item(), right, distance)
+            return BinaryOperator(op, item(), right, distance)
 
         try:
             (count,) = struct.unpack_from("!i", data)

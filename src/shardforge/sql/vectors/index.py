@@ -65,7 +65,7 @@ log = logging.getLogger("shardforge.vectors")
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicaContext:
+class VectorIndexContext:
     """The resources shared by the vector indexes of a process."""
 
     catalog: CatalogStore
@@ -86,7 +86,7 @@ class NoMemoryError(Exception):
 class VectorIndex:
     """One vector index in this process. It is maintained until `close`."""
 
-    def __init__(self, around: ReplicaContext, database: str, table: Table, index: Index) -> None:
+    def __init__(self, around: VectorIndexContext, database: str, table: Table, index: Index) -> None:
         self.definition: Definition = definition_of(table, index)
         self.name = index.name
         self.refused = False

@@ -27,7 +27,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.vectors import files
 from shardforge.sql.vectors.definition import Definition, definition_of, vector_indexes
-from shardforge.sql.vectors.index import ReplicaContext, VectorIndex
+from shardforge.sql.vectors.index import VectorIndex, VectorIndexContext
 from shardforge.txn.coordinator import Transaction
 
 log = logging.getLogger("shardforge.vectors")
@@ -48,7 +48,7 @@ class VectorIndexes:
         """`directory` holds the index files. If it is None, the indexes are not persisted."""
         evaluation = EvalContext(settings=SESSIONLESS, session=SESSIONLESS, clock=clock, random=Random(0))
         context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
-        self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
+        self._around = VectorIndexContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory
         self._indexes: dict[Definition, VectorIndex] = {}
         self._tidying = Tasks()

@@ -23,7 +23,7 @@ from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.plan.catalog_narrowing import schemas_with
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.audience import AUDIENCE, seen_by
-from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed
+from shardforge.sql.virtual.row_cache import Divided, Section, find_rows, listed, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
 CALLS_MAY_YIELD = True  # the alarm may interrupt its callees: it changes nothing while rows are generated

@@ -22,7 +22,6 @@ from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
-from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import (
     AUTHID,
     CLASS,
@@ -39,6 +38,7 @@ from shardforge.sql.virtual.relations import (
     TRIGGER,
     TYPE,
 )
+from shardforge.sql.virtual.row_cache import Divided
 
 
 def _described(objoid: int, classoid: int, text: str | None, sub: int = 0) -> Iterator[Record]:

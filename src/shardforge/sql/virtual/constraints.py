@@ -16,8 +16,8 @@ from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
-from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import visible_indexes
+from shardforge.sql.virtual.row_cache import Divided
 
 EQUAL: Final = 3
 

@@ -18,7 +18,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.uses import oids_named, operators_named, relations_named
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import AccessList
@@ -49,7 +49,6 @@ from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.extensions import CATALOGS
-from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import (
     ACCESS_METHOD,
     ATTRDEF,
@@ -81,6 +80,7 @@ from shardforge.sql.virtual.relations import (
     meaning,
     visible_indexes,
 )
+from shardforge.sql.virtual.row_cache import Divided
 
 
 def _depends(

@@ -10,7 +10,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of_each
 from shardforge.sql.virtual.indexes import vector
-from shardforge.sql.virtual.kept_rows import Divided
+from shardforge.sql.virtual.row_cache import Divided
 
 
 @kept_rows_of_each("pg_statistic_ext", Divided.BY_NAMED_OBJECT)

@@ -18,7 +18,7 @@ from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.indexes import vector
-from shardforge.sql.virtual.kept_rows import Divided
+from shardforge.sql.virtual.row_cache import Divided
 
 LANGUAGES: Final = (
     (12, "internal", False, False, (0, 0, 2246)),

@@ -40,8 +40,8 @@ from shardforge.sql.virtual.information_objects import (
     yes_no,
 )
 from shardforge.sql.virtual.information_types import collation_facts, collation_of, facts_below, type_facts, type_names
-from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
+from shardforge.sql.virtual.row_cache import Printed
 
 
 @of_relations("columns")

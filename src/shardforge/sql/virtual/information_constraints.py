@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     UserType,
 )
-from shardforge.sql.catalog.expressions.places import value_table
+from shardforge.sql.catalog.expressions.contexts import value_table
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
@@ -36,9 +36,9 @@ from shardforge.sql.virtual.information_objects import (
     of_types,
     yes_no,
 )
-from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
+from shardforge.sql.virtual.row_cache import Printed
 
 _ACTIONS: Final = {
     "a": "NO ACTION",

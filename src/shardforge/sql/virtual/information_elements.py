@@ -27,8 +27,8 @@ from shardforge.sql.virtual.information_objects import (
 )
 from shardforge.sql.virtual.information_routines import built_in_procs, callers
 from shardforge.sql.virtual.information_types import collation_facts, collation_of, element_type, type_names
-from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.listings import schema_name
+from shardforge.sql.virtual.row_cache import Divided
 
 
 class _Typed(NamedTuple):

@@ -10,8 +10,8 @@ from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.virtual.base import INFORMATION, MakeOfOne, Record, kept_rows_of, kept_rows_of_each
-from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.listings import schema_name
+from shardforge.sql.virtual.row_cache import Divided
 
 Listed = Table | View | VirtualTable
 

@@ -17,7 +17,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
-from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.uses import relations_named, routines_named
 from shardforge.sql.catalog.guarded_functions import may_call
 from shardforge.sql.catalog.relations import VirtualContext

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.built_in import rows_in_file
-from shardforge.sql.virtual.kept_rows import Divided
+from shardforge.sql.virtual.row_cache import Divided
 
 
 @kept_rows_of("pg_opclass")

@@ -71,7 +71,7 @@ class _NotingParts:
         return _NotingMap(self._snapshot, f"parts.{name}", self._reads)
 
 
-class NotingSnapshot(CatalogSnapshot):
+class RecordingSnapshot(CatalogSnapshot):
     """A proxy for a snapshot that records its `reads`. If it is given a relation, it lists only that one."""
 
     __slots__ = ("_listed", "_snapshot", "reads")

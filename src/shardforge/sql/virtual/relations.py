@@ -40,7 +40,7 @@ from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import find_type, input_function, is_row_type, output_function
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
-from shardforge.sql.virtual.kept_rows import Divided, Printed
+from shardforge.sql.virtual.row_cache import Divided, Printed
 
 CLASS: Final = 1259
 LARGE_OBJECT: Final = 2613

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from shardforge.sql.catalog.descriptors import Table, Trigger
-from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.trigger_functions import function_name
@@ -69,7 +69,7 @@ def triggers(ctx: VirtualContext) -> Iterator[Record]:
         for trigger in sorted(table.triggers, key=lambda t: t.name):
             arguments = ", ".join(map(quote_literal, trigger.arguments))
             condition = trigger.condition if acts_as(ctx, table.owner) else None
-            place = Place(table if isinstance(table, Table) else table.as_table(), of_trigger=True)
+            place = ExpressionContext(table if isinstance(table, Table) else table.as_table(), of_trigger=True)
             for event in trigger.events:
                 if event in _EVENTS:
                     kind = (event, trigger.row, trigger.timing)

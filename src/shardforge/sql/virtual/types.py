@@ -22,7 +22,7 @@ from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
-from shardforge.sql.virtual.kept_rows import Divided, Printed
+from shardforge.sql.virtual.row_cache import Divided, Printed
 
 _RANGES: Final = (
     # range, subtype, multirange, collation, operator class

@@ -39,7 +39,7 @@ _OFFSET_MAX: Final = 1 << 30
 _STUB: Final = struct.Struct(f">{len(MARK)}sIIII")
 
 
-class Place(NamedTuple):
+class PieceLocation(NamedTuple):
     """The location of a piece."""
 
     offset: int
@@ -48,11 +48,11 @@ class Place(NamedTuple):
     checksum: int
 
 
-def place_of(value: bytes | None) -> Place | None:
+def place_of(value: bytes | None) -> PieceLocation | None:
     """Decode a value as the location of a piece, or return None if it is not the stub of a piece."""
     if value is None or not is_stub(value) or stub_of(value) is not None:
         return None
-    return Place(*_STUB.unpack(value)[1:])
+    return PieceLocation(*_STUB.unpack(value)[1:])
 
 
 def _path(folder: Path, file: int) -> Path:

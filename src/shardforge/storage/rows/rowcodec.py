@@ -79,7 +79,7 @@ def _layout(number: int, columns: Columns) -> _Layout:
 
 
 @final
-class _Place:
+class _ColumnWriter:
     """Maps one column from its index in the input values to its field in the header."""
 
     def __init__(self, layout: _Layout, position: int, slot: int, source: int) -> None:
@@ -109,7 +109,9 @@ class _RowEncoder:
         self._header_size = layout.header.size
         self._no_nulls = bytes(layout.bitmap_size)
         slots = enumerate([*layout.fixed, *layout.variable], 2)
-        places = [_Place(layout, position, slot, sources[position]) for slot, position in slots if position in sources]
+        places = [
+            _ColumnWriter(layout, position, slot, sources[position]) for slot, position in slots if position in sources
+        ]
         self._fixed = [place for place in places if place.position in layout.fixed]
         self._variable = places[len(self._fixed) :]
 

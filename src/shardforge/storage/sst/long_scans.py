@@ -22,7 +22,7 @@ from shardforge.storage.rows.key_order import order_of
 from shardforge.storage.rows.rowblocks import joined_rows
 from shardforge.storage.rows.versions import timestamps_of
 from shardforge.storage.sst.newest import versions_unless_older
-from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_of
+from shardforge.storage.sst.pairs import Pairs, UnsupportedFormatError, pairs_of
 from shardforge.storage.sst.reader import Table
 
 log = logging.getLogger("shardforge.storage")
@@ -42,7 +42,7 @@ def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | 
         except StopIteration:
             return
         except Exception as error:  # noqa: BLE001 - fall back to RocksDB, which reports any corruption
-            if not isinstance(error, UnusualError):
+            if not isinstance(error, UnsupportedFormatError):
                 log.warning("the direct reader of data files failed, falling back to RocksDB: %r", error)
             break
         if found is not None:
@@ -76,7 +76,7 @@ def in_columns(pairs: Iterator[Pair], size: int) -> Iterator[Pairs]:
 def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
     """Like `side_by_side`, and also yield whether the range has no stub or range tombstone. Raises UnusualError."""
     if copy.files is None:
-        raise UnusualError
+        raise UnsupportedFormatError
     tables = [(file, Table(file.path)) for file in copy.files if file.first < end and start <= file.last]
     removed = [span for _, table in tables for span in table.removed()]
     if after is None:

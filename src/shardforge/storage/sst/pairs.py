@@ -33,7 +33,7 @@ _FIRST_BYTES: Final = np.tri(_KEY_BYTES_MAX + 1, _KEY_BYTES_MAX, -1, np.uint8).v
 Places = npt.NDArray[np.int64]
 
 
-class UnusualError(Exception):
+class UnsupportedFormatError(Exception):
     """A file has a format that only RocksDB itself can read."""
 
 
@@ -76,7 +76,7 @@ def pairs_in(blocks: Sequence[bytes]) -> Pairs:
         steps.append((active, shared, length, key, value, size))
         at = value + size
     if steps[0][1].any():
-        raise UnusualError
+        raise UnsupportedFormatError
     places = np.flatnonzero(np.stack([step[0] for step in steps], axis=1))
     begins, sizes, lengths = (
         np.stack(found, axis=1).take(places)
@@ -99,7 +99,7 @@ def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Place
     """Return the start and end offsets of each restart interval."""
     counts = _gathered(data, "<u4", ends - 4).astype(np.int64)
     if (counts >= _HASHED).any() or not counts.all():
-        raise UnusualError
+        raise UnsupportedFormatError
     limits = ends - 4 - 4 * counts
     last = np.cumsum(counts)
     places = np.arange(last[-1]) - np.repeat(last - counts, counts)
@@ -134,7 +134,7 @@ def _keys(
     """Return the keys without their trailers, and whether all entries are puts."""
     width = int(lengths.max())
     if width > _KEY_BYTES_MAX:
-        raise UnusualError
+        raise UnsupportedFormatError
     words = -(-width // 8)
     whole: list[npt.NDArray[np.uint64]] = []
     first_bytes = np.ascontiguousarray(_FIRST_BYTES[:, :words])

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 from xxhash import xxh3_64_intdigest
 
-from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_in
+from shardforge.storage.sst.pairs import Pairs, UnsupportedFormatError, pairs_in
 
 _FOOTER_BYTES: Final = 53
 _TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)
@@ -48,7 +48,7 @@ _ONE_LEVEL: Final = struct.pack("<I", 0)
 _TWO_LEVELS: Final = struct.pack("<I", 2)
 
 
-class _Place(NamedTuple):
+class _BlockHandle(NamedTuple):
     """The offset and size of a block, which RocksDB calls a block handle."""
 
     start: int
@@ -64,10 +64,10 @@ class Table:
             with path.open("rb") as file:
                 self._file = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         except (OSError, ValueError) as error:
-            raise UnusualError from error
+            raise UnsupportedFormatError from error
         footer = self._file[-_FOOTER_BYTES:]
         if footer[0] != _XXH3 or not footer.endswith(_TAIL):
-            raise UnusualError
+            raise UnsupportedFormatError
         self._meta, at = _place(footer, 1)
         self._index, _ = _place(footer, at)
         self._parts = {key: _place(value, 0)[0] for key, value in _entries(self._block(self._meta))}
@@ -111,11 +111,11 @@ class Table:
         )
         return keys - _KEY_TRAILER * count + values, stored
 
-    def blocks(self) -> list[tuple[bytes, _Place]]:
+    def blocks(self) -> list[tuple[bytes, _BlockHandle]]:
         """Return an upper key bound and the location for each data block. Raises UnusualError."""
         return list(zip(*self._indexed_blocks(b"", _BEHIND_ALL), strict=True))
 
-    def pair_sizes(self, places: Sequence[_Place]) -> Iterator[tuple[bytes, int]]:
+    def pair_sizes(self, places: Sequence[_BlockHandle]) -> Iterator[tuple[bytes, int]]:
         """Iterate over the key and size of each pair in the given blocks, skipping deletions. Raises UnusualError."""
         for block in self._blocks(places):
             for key, value in _entries(block):
@@ -137,44 +137,44 @@ class Table:
         for start, size in sorted(set(places)):
             compression, stored = _TRAILER.unpack_from(data, start + size)
             if start != at or _checksum(data[start : start + size], compression) != stored:
-                raise UnusualError
+                raise UnsupportedFormatError
             at = start + size + _TRAILER.size
         if at != len(data) - _FOOTER_BYTES:
-            raise UnusualError
+            raise UnsupportedFormatError
 
-    def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
+    def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
         """Like `_indexed`, for at least the blocks that may overlap a span. Raises UnusualError."""
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
-            raise UnusualError
+            raise UnsupportedFormatError
         kind = kept.get(_INDEX_KIND)
         lasts, places = _indexed(self._block(self._index))
         if kind == _ONE_LEVEL:
             return lasts, places
         if kind != _TWO_LEVELS:
-            raise UnusualError
+            raise UnsupportedFormatError
         wanted = places[bisect_left(lasts, start) : bisect_left(lasts, end) + 1]
         parts = [_indexed(block) for block in self._blocks(wanted)]
         return [last for some, _ in parts for last in some], [place for _, some in parts for place in some]
 
-    def _block(self, place: _Place) -> bytes:
+    def _block(self, place: _BlockHandle) -> bytes:
         return next(self._blocks([place]))
 
-    def _blocks(self, places: Sequence[_Place]) -> Iterator[bytes]:
+    def _blocks(self, places: Sequence[_BlockHandle]) -> Iterator[bytes]:
         """Read, verify and decompress blocks. Raises UnusualError."""
         data = memoryview(self._file)
         for start, size in places:
             end = start + size
             kind, stored = _TRAILER.unpack_from(data, end)
             if _checksum(data[start:end], kind) != stored:
-                raise UnusualError
+                raise UnsupportedFormatError
             yield self._unpacked(start, end, kind)
 
     def _unpacked(self, start: int, end: int, kind: int) -> bytes:
         if not kind:
             return self._file[start:end]
         if kind not in _CODECS:
-            raise UnusualError
+            raise UnsupportedFormatError
         size, behind = _number(self._file, start)
         packed = memoryview(self._file)[start if kind == _SNAPPY else behind : end]  # Snappy's format includes the size
         data: bytes = pa.Codec(_CODECS[kind]).decompress(packed, size, asbytes=True)
@@ -194,10 +194,10 @@ def _number(data: bytes | mmap.mmap, at: int) -> tuple[int, int]:
     return found | byte << shift, at + 1
 
 
-def _place(data: bytes, at: int) -> tuple[_Place, int]:
+def _place(data: bytes, at: int) -> tuple[_BlockHandle, int]:
     start, at = _number(data, at)
     size, at = _number(data, at)
-    return _Place(start, size), at
+    return _BlockHandle(start, size), at
 
 
 def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -214,7 +214,7 @@ def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
         yield key, block[value:at]
 
 
-def _indexed(block: bytes) -> tuple[list[bytes], list[_Place]]:
+def _indexed(block: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
     """Decode an index block into bounds and locations.
 
     A block's keys are at most its bound, and later keys exceed it.
@@ -224,7 +224,7 @@ def _indexed(block: bytes) -> tuple[list[bytes], list[_Place]]:
     while at < end:
         shared, at = _number(block, at)
         if shared:
-            raise UnusualError
+            raise UnsupportedFormatError
         length, at = _number(block, at)
         lasts.append(block[at : at + length])
         place, at = _place(block, at + length)

@@ -18,14 +18,14 @@ from shardforge.storage.wal.format import HardState
 READ_SIZE: Final = limits.declare(__name__, "READ_SIZE", 1 << 20, small=300)
 
 
-class Place(NamedTuple):
+class RecordLocation(NamedTuple):
     """The location of an entry's record. Sequence 0 means that it is not written yet."""
 
     sequence: int
     offset: int
     size: int
 
-    def covers(self, other: Place) -> bool:
+    def covers(self, other: RecordLocation) -> bool:
         """Whether this byte range contains the other one."""
         ends = self.offset + self.size, other.offset + other.size
         return self.sequence == other.sequence and self.offset <= other.offset and ends[1] <= ends[0]
@@ -64,17 +64,17 @@ class LogIndex:
         copy._terms = self._terms[:]
         return copy
 
-    def place(self, index: int) -> Place:
+    def place(self, index: int) -> RecordLocation:
         """Return the location of the live entry `index`."""
         at = index - self.base_index - 1
-        return Place(self._sequences[at], self._offsets[at], self._sizes[at])
+        return RecordLocation(self._sequences[at], self._offsets[at], self._sizes[at])
 
     def placed(self, index: int, sequence: int, offset: int, size: int) -> None:
         """Record where the live entry `index` was written."""
         at = index - self.base_index - 1
         self._sequences[at], self._offsets[at], self._sizes[at] = sequence, offset, size
 
-    def append(self, index: int, term: int, place: Place) -> None:
+    def append(self, index: int, term: int, place: RecordLocation) -> None:
         """Add an entry, replacing every entry from its index on."""
         assert self.base_index < index <= self.last_index + 1, "entries follow one another"
         if index <= self.last_index:
@@ -108,7 +108,7 @@ class LogIndex:
         self.base_index, self.base_term = index - 1, -1
 
 
-def run_at(found: Sequence[tuple[int, Place, object]], position: int) -> Place:
+def run_at(found: Sequence[tuple[int, RecordLocation, object]], position: int) -> RecordLocation:
     """Return the byte range to read at once for the entries from `position` on: about a megabyte of one segment.
 
     `found` holds each entry's index, its location, and the entry itself if it is only in memory.
@@ -119,4 +119,4 @@ def run_at(found: Sequence[tuple[int, Place, object]], position: int) -> Place:
         if change is not None or place.sequence != start.sequence or end > start.offset + READ_SIZE:
             break
         end = place.offset + place.size
-    return Place(start.sequence, start.offset, end - start.offset)
+    return RecordLocation(start.sequence, start.offset, end - start.offset)

@@ -53,7 +53,7 @@ from shardforge.storage.wal.format import (
     unpack_header,
     unpack_record,
 )
-from shardforge.storage.wal.index import LogIndex, Place, run_at
+from shardforge.storage.wal.index import LogIndex, RecordLocation, run_at
 from shardforge.storage.wal.recovery import MARK_NAME, Recovered, recover, segment_name
 
 SEGMENT_SIZE: Final = 64 << 20
@@ -61,7 +61,7 @@ _RESERVE_SIZE: Final = 1 << 20
 """Space preallocated past the end. An fdatasync within it took 88 us, and one that grew the file took 135 us."""
 _QUICK_SIZE: Final = 64 << 10
 """Writing this many bytes to preallocated space takes about as long as handing the write to a thread."""
-_UNWRITTEN: Final = Place(0, 0, 0)
+_UNWRITTEN: Final = RecordLocation(0, 0, 0)
 
 Entry = tuple[int, int, bytes]
 """(index, term, data)"""
@@ -344,7 +344,7 @@ class RaftLog:
             raise self.damage
         return len(data), False
 
-    def _read_file(self, place: Place) -> bytes:
+    def _read_file(self, place: RecordLocation) -> bytes:
         path = self._path(place.sequence)
         try:
             return self._files.read(path, place.offset, place.size)
@@ -353,7 +353,7 @@ class RaftLog:
             self.damage = self.damage or found
             raise found or failure(error, f"read the log {path}") from error
 
-    def _entry_in(self, chunk: bytes, chunk_offset: int, index: int, place: Place) -> Entry:
+    def _entry_in(self, chunk: bytes, chunk_offset: int, index: int, place: RecordLocation) -> Entry:
         record = unpack_record(chunk, place.sequence, place.offset, place.offset - chunk_offset)
         if record is not None and record.kind == ENTRY:
             entry = unpack_entry(record.payload)

@@ -41,7 +41,7 @@ from shardforge.storage.wal.format import (
     unpack_mark,
     unpack_position,
 )
-from shardforge.storage.wal.index import LogIndex, Place
+from shardforge.storage.wal.index import LogIndex, RecordLocation
 
 MARK_NAME: Final = "mark"
 _SEGMENT_NAME: Final = re.compile(r"[0-9]{16}\.log")
@@ -234,7 +234,7 @@ class _Replay:
                 self._replaces_from(at)
                 if not index.base_index < at <= index.last_index + 1:
                     return False
-                place = Place(sequence, record.offset, record.end - record.offset)
+                place = RecordLocation(sequence, record.offset, record.end - record.offset)
                 index.append(at, term, place)
             case kind if kind == HARD:
                 index.hard = unpack_hard(record.payload)

@@ -65,7 +65,7 @@ async def repeated[T](coordinator: Coordinator, attempt: Callable[[], Awaitable[
     raise ConsensusError("the shards repeatedly rejected the ingested rows", hint="Try again in a moment.")
 
 
-class Moment:
+class IngestTimestamp:
     """A timestamp at which versions can still be written to a set of shards."""
 
     def __init__(self, coordinator: Coordinator, txn: TxnId, timestamp: Timestamp, shards: Collection[Shard]) -> None:
@@ -96,7 +96,7 @@ class Moment:
 
 
 @asynccontextmanager
-async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[Moment]:
+async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[IngestTimestamp]:
     """Allocate a timestamp. Until the context exits, readers by timestamp cannot advance past it in these spans.
 
     Every snapshot taken afterwards sees the written versions, at any replica. An earlier snapshot must not read them.
@@ -112,7 +112,7 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
                 transaction.row_locks.enter(transaction, shard)
             if None not in await ask_all([(shard, Prewrite(transaction.id, NO_LOCKS, b"", ())) for shard in shards]):
                 break
-        yield Moment(coordinator, transaction.id, await coordinator.oracle.next(), shards)
+        yield IngestTimestamp(coordinator, transaction.id, await coordinator.oracle.next(), shards)
     finally:
         coordinator.snapshots.unpin(floor)
         await transaction.rollback()

@@ -77,7 +77,7 @@ class History:
         Raises: QueryError 55000 if some of them may have been garbage collected.
         """
         after, since, until = wanted
-        place = Place.of(cursor)
+        place = HistoryCursor.of(cursor)
         await self._apply(until)
         found: list[Pair] = []
         size = looked_at = 0
@@ -104,7 +104,7 @@ class History:
         await self._apply(until)
         return until <= self._applied
 
-    async def checked(self, wanted: Wanted, found: list[Pair], place: Place) -> Page:
+    async def checked(self, wanted: Wanted, found: list[Pair], place: HistoryCursor) -> Page:
         """Build the page for pairs read up to `place`.
 
         Raises QueryError 55000 if some may have been garbage collected.
@@ -118,7 +118,7 @@ class History:
             return Page(found, b"", 1.0)
         return Page(found, place.cursor, self._passed(place))
 
-    def _passed(self, place: Place) -> float:
+    def _passed(self, place: HistoryCursor) -> float:
         before = total = 0.0
         for shard, size in self._sizes:
             span = shard.descriptor.span
@@ -131,23 +131,29 @@ class History:
                 before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
 
-    async def _portion(self, place: Place, wanted: Wanted) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
+    async def _portion(
+        self, place: HistoryCursor, wanted: Wanted
+    ) -> tuple[Sequence[Pair], HistoryCursor, Sequence[Pair]]:
         """Read the next versions from `place`.
 
         Also return the next position, and the deletion records in that range.
         """
         shard = self._coordinator.router.shard_of(place.key)
         end = shard.descriptor.span.end
-        found: Portion = await shard.ask(self._call(place.engine_key, Place(end).engine_key, wanted))
+        found: Portion = await shard.ask(self._call(place.engine_key, HistoryCursor(end).engine_key, wanted))
         pairs = found.pairs
-        behind = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
+        behind = HistoryCursor(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else HistoryCursor(end)
         deleted: list[Pair] = []
         low, high = mvcc.deletions_span(place.key, behind.key)
         while wanted.after and low < high:
             found = await shard.ask(self._call(low, high, wanted))
             deleted += found.pairs
             if found.more and (key := deleted[-1][0][1:]) > place.key:  # all rows of a shard may have been deleted
-                return [pair for pair in pairs if pair[0] < Place(key).engine_key], Place(key), deleted[:-1]
+                return (
+                    [pair for pair in pairs if pair[0] < HistoryCursor(key).engine_key],
+                    HistoryCursor(key),
+                    deleted[:-1],
+                )
             low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
         return pairs, behind, deleted
@@ -168,7 +174,7 @@ class History:
             self._applied = max(self._applied, until)
 
 
-class Place(NamedTuple):
+class HistoryCursor(NamedTuple):
     """A position in a scan of all stored versions: either at the start of a key, or just after one of its versions."""
 
     key: bytes
@@ -176,7 +182,7 @@ class Place(NamedTuple):
     """The engine key of the last version that was examined."""
 
     @classmethod
-    def of(cls, cursor: bytes) -> Place:
+    def of(cls, cursor: bytes) -> HistoryCursor:
         """Decode a cursor. Raises QueryError 22023 if it is malformed."""
         if cursor[:1] == b"v" and len(cursor) > 9:
             return cls(mvcc.key_of(cursor), cursor)

@@ -15,7 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.rpc.retry import Backoff
 from shardforge.server.peer import codec, frames, incoming, outgoing
 from shardforge.server.peer.network import PeerNetwork
-from shardforge.server.peer.opening import Standing, dial
+from shardforge.server.peer.opening import TrustLevel, dial
 from shardforge.versions import NEWEST, OLDEST
 from tests.grpc_node import failure as failure_of
 from tests.peers import LOOPS, Authority, Member, members, until
@@ -404,7 +404,7 @@ async def test_a_node_of_no_cluster_may_ask_what_is_open(loop: str) -> None:
         two.network.serve("secret", echo)
         two.network.serve_strangers("join", echo)
         joining = PeerNetwork(NodeId(9), "", random.Random(1))
-        assert await joining.ask(two.address, "join", b"me", 5) == b"%d:me" % Standing.UNKNOWN
+        assert await joining.ask(two.address, "join", b"me", 5) == b"%d:me" % TrustLevel.UNKNOWN
         error = await failure_of(joining.ask(two.address, "secret", b"me", 5))
         assert error.sqlstate == "42501"
         await joining.close()
@@ -461,7 +461,7 @@ async def test_mixed_tls_works_with_both_kinds_and_its_end_leaves_no_clear_conne
     contexts = Authority(tmp_path).contexts("node")
     async with members(1, 2, 3) as everybody:
         one, two, three = (member.network for member in everybody)
-        standings: dict[int, Standing] = {}
+        standings: dict[int, TrustLevel] = {}
 
         async def reach_two() -> None:
             for network in (one, three):
@@ -474,12 +474,12 @@ async def test_mixed_tls_works_with_both_kinds_and_its_end_leaves_no_clear_conne
         two.use_tls(contexts, mixed=True)
         three.use_tls(contexts, mixed=False)
         await reach_two()
-        assert standings == {ONE: Standing.UNKNOWN, THREE: Standing.CERTIFIED}
+        assert standings == {ONE: TrustLevel.UNKNOWN, THREE: TrustLevel.CERTIFIED}
         one.use_tls(contexts, mixed=True)
         two.use_tls(contexts, mixed=False)
         await until(lambda: not one.connected(TWO))
         await reach_two()
-        assert standings[ONE] is one._incoming[TWO].standing is Standing.CERTIFIED
+        assert standings[ONE] is one._incoming[TWO].standing is TrustLevel.CERTIFIED
         one.use_tls(None, mixed=False)
         two._disconnect(ONE)
         assert "demands TLS" in (await failure_of(two.call(ONE, "echo", b"", 5))).message

@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.sql.bulk import choice, jobs, stored
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, questions
+from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, worker_evaluation
 from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, running_node, session_of
@@ -60,7 +60,7 @@ class Counts:
 
         monkeypatch.setattr(by_rows, "scan_rows", scanned)
         monkeypatch.setattr(checks, "widener", widening)
-        monkeypatch.setattr(questions, "widener", widening)
+        monkeypatch.setattr(worker_evaluation, "widener", widening)
         monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
         monkeypatch.setattr(stored, "BLOCK_ROWS", 40)
         monkeypatch.setattr(stored, "PORTION_ROWS", 15)

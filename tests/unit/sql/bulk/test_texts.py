@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bulk.messages import Settings, TextFormat
-from shardforge.sql.bulk.texts import DoubtError, TextReader
+from shardforge.sql.bulk.texts import FallbackError, TextReader
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.copy.fields import field_reader
 from shardforge.sql.copy.format import CopyFormat
@@ -111,7 +111,7 @@ def at_once(form: CopyFormat, columns: list[Column], data: bytes) -> list[bytes]
     reader = TextReader(TextFormat(form.csv, form.delimiter, form.null, form.quote, "\n"), columns, SETTINGS, {})
     try:
         found, count = reader.read(data)
-    except DoubtError:
+    except FallbackError:
         return None
     layout = [(column.id, column.type_oid) for column in columns]
     rows: list[bytes] = BlockWriter([layout]).rows(found, count).to_pylist()

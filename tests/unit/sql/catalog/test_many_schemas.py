@@ -7,7 +7,7 @@ import pytest
 from shardforge.sql.plan.catalog_narrowing import FINDERS, SCHEMA_COLUMNS, lists_schemas
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
-from shardforge.sql.virtual import kept_rows, virtual_tables
+from shardforge.sql.virtual import row_cache, virtual_tables
 from tests.inprocess import run, run_script, running_node, session_of
 from tests.unit.sql.test_linear_statements import calls
 
@@ -154,15 +154,15 @@ async def test_a_search_by_schema_finds_what_a_filter_passes(session: Session) -
 
 
 async def test_kept_rows_are_bounded_and_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kept_rows, "ROWS_MAX", 40)
-    monkeypatch.setattr(kept_rows, "_SCAN_SHARE", 1)
+    monkeypatch.setattr(row_cache, "ROWS_MAX", 40)
+    monkeypatch.setattr(row_cache, "_SCAN_SHARE", 1)
     async with running_node() as node:
         session = session_of(node)
         await add_tenants(session, range(5))
         for _ in range(2):
             assert await run(session, "SELECT count(*) FROM pg_constraint WHERE conname = 'k'") == [(5,)]
             assert await run(session, "SELECT count(*) FROM pg_attribute WHERE attname = 'g'") == [(5,)]
-        groups = session.catalog.derived[kept_rows._Groups]._of_objects.values()
+        groups = session.catalog.derived[row_cache._Groups]._of_objects.values()
         assert 0 < sum(len(group.rows) for group in groups) <= 40
 
 
@@ -172,7 +172,7 @@ async def test_a_scan_of_more_than_fits_gives_the_same_rows_and_keeps_none(
     tables = ["pg_class", "pg_attrdef", "pg_constraint", "pg_depend", "pg_enum", "pg_index", "pg_trigger"]
     await add_tenants(session, range(2))
     with monkeypatch.context() as patch:
-        patch.setattr(kept_rows, "_SCAN_SHARE", kept_rows.ROWS_MAX)
+        patch.setattr(row_cache, "_SCAN_SHARE", row_cache.ROWS_MAX)
         unkept = [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]
-    assert not session.catalog.derived[kept_rows._Groups]._of_objects
+    assert not session.catalog.derived[row_cache._Groups]._of_objects
     assert unkept == [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]

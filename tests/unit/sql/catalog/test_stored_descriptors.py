@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Column, Database
@@ -52,7 +52,7 @@ async def test_a_new_field_waits_for_its_version_and_copies_keep_what_is_declare
     monkeypatch.setitem(Column.__annotations__, "virtual", Annotated[bool, Declared(NEWEST, copied=True)])
     monkeypatch.setitem(Column.__annotations__, "default", Annotated[str | None, Declared(OLDEST, copied=False)])
     monkeypatch.setattr(declarations, "_fields_towards", cache(declarations._fields_towards.__wrapped__))
-    archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    archive = await Archive.open(StoredDestination(str(tmp_path), create=True), create=True)
     before_the_raise = patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True)
     monkeypatch.setitem(Database.__annotations__, "revision", int)  # or this newer field would be refused first
     add = "ALTER TABLE t ADD b int GENERATED ALWAYS AS (coalesce(a, 2)) VIRTUAL"

@@ -12,8 +12,8 @@ import pytest
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.config import ConfigError
 from shardforge.node import Node
 from shardforge.sql.bulk import choice, jobs
@@ -112,7 +112,7 @@ async def test_templates_and_backups_keep_the_locale(tmp_path: Path) -> None:
     async with names("lc_collate 'de_DE.utf8' lc_ctype 'C'") as (node, session), running_node() as other:
         assert (await failure(session, "create database e template d locale 'C'")).sqlstate == "22023"
         await run(session, "create database e template d")
-        archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+        archive = await Archive.open(StoredDestination(str(tmp_path), create=True), create=True)
         await creation.create(LocalCluster(node.instance), archive)
         await recovery.restore(LocalCluster(other.instance), archive)
         copy = session_of(other, database="e")

@@ -9,8 +9,8 @@ import pytest
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive
+from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog import codec
@@ -249,7 +249,7 @@ async def test_a_restore_renumbers_the_new_forms_and_lets_an_array_dangle(node, 
         "CREATE VIEW v AS SELECT '{dropped,gone}'::regclass[] AS r",
         "DROP TABLE dropped",
     )
-    archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    archive = await Archive.open(StoredDestination(str(tmp_path), create=True), create=True)
     await creation.create(LocalCluster(node.instance), archive)
     async with running_node() as other:
         await run(session_of(other), "CREATE TABLE takes_the_first_oids (a int PRIMARY KEY, b serial)")

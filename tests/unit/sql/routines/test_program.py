@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.routines.variables import Meaning
+from shardforge.sql.routines.variables import VariableResolver
 from tests.inprocess import running_node, session_of
 
 BRANCHES = " ".join(f"WHEN {number} THEN n := n + {number};" for number in range(70))
@@ -68,8 +68,10 @@ async def test_an_error_in_a_later_round_names_its_statement() -> None:
 
 async def test_an_expression_over_a_whole_record_is_bound_once(monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
-    field_collations = Meaning.field_collations
-    monkeypatch.setattr(Meaning, "field_collations", lambda *args: asked.append(args) or field_collations(*args))
+    field_collations = VariableResolver.field_collations
+    monkeypatch.setattr(
+        VariableResolver, "field_collations", lambda *args: asked.append(args) or field_collations(*args)
+    )
     counts = []
     for rows in (1, 20):
         asked.clear()

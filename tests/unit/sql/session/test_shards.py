@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.cluster.plan import History
+from shardforge.cluster.plan import MoveTracker
 from shardforge.errors import QueryError
 from shardforge.ids import ShardId
 from shardforge.sql.session.commands.shard_view import printed
@@ -93,7 +93,7 @@ async def _sticky() -> None:
             (0, False),
         ]
         assert node.controller.history.resting() == {1, 5, 6, 7}
-        node.controller.history = History()
+        node.controller.history = MoveTracker()
         assert await merging.merge(ShardId(5)) == 7
         assert node.controller.history.resting() == {5}
         assert await merging.merge(ShardId(1)) == 6

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from shardforge.sql.ddl.conversion import unconverted
+from shardforge.sql.ddl.definition_upgrade import unconverted
 from shardforge.sql.ddl.tables import alter_column_type
 from shardforge.sql.session.background.conversions import Conversions
 from tests.golden.releases import FORMAT_5, FORMAT_6, go_back_to, unpacked

@@ -7,10 +7,10 @@ from unittest.mock import PropertyMock, patch
 import pytest
 from msgspec.structs import replace
 
+from shardforge.sql.catalog.expressions.contexts import all_expressions_of
 from shardforge.sql.catalog.expressions.form import has_bindings
-from shardforge.sql.catalog.expressions.places import all_expressions_of
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.conversion import unconverted
+from shardforge.sql.ddl.definition_upgrade import unconverted
 from shardforge.sql.session.background import conversions
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.stored import printer

@@ -1,7 +1,7 @@
 """Binds WHERE CURRENT OF, which finds a cursor's current row by its primary key.
 
 An updatable cursor has extra columns that hold the keys of its tables' rows. `with_keys` adds them to the query.
-`Places` strips them from the rows that the client sees, and remembers the keys of the last row.
+`CursorKeys` strips them from the rows that the client sees, and remembers the keys of the last row.
 
 Source: PostgreSQL 15, src/backend/executor/execCurrent.c.
 """
@@ -74,7 +74,7 @@ def _key(table: Table) -> list[str]:
     return parts if all(parts) else ["tableoid", "ctid"]
 
 
-class Places:
+class CursorKeys:
     """Hides the key columns of an updatable cursor, and tracks the keys of its current row."""
 
     __slots__ = ("_count", "_row", "_tables", "columns")

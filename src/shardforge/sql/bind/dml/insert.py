@@ -34,7 +34,7 @@ from shardforge.sql.bind.query.from_items import PRESENT, TABLE_OID
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, existing_row, names_columns, new_rows
-from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
 from shardforge.sql.bind.tables import (
     XMAX,
     assign,
@@ -68,7 +68,7 @@ from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types import oids
 
 
-def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Insert:
+def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ()) -> Insert:
     """Bind an InsertStmt. `scope` is a fresh level, or that of a MERGE whose source entries are in `beside`."""
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
@@ -403,7 +403,7 @@ def _project(
 
 def _with_old_row(
     scope: Scope, target: ChangeTarget, conflict: ConflictClause, row: dict[int, ColumnId]
-) -> tuple[ConflictClause, Visible]:
+) -> tuple[ConflictClause, NamespaceEntry]:
     """Make DO UPDATE pass the replaced row to RETURNING. Returns the clause and that row's namespace entry."""
     ids = new_row(scope.shared, target.table) | {PRESENT: scope.shared.new_column()}
     partition = {TABLE_OID: row[TABLE_OID]} if TABLE_OID in row else {}  # the row stays in its partition
@@ -412,7 +412,7 @@ def _with_old_row(
     return replace_fields(conflict, replaced=ids), optional_row(scope, old, present)
 
 
-def _with_tests(scope: Scope, target: ChangeTarget, conflict: ConflictClause, stored: Visible) -> ConflictClause:
+def _with_tests(scope: Scope, target: ChangeTarget, conflict: ConflictClause, stored: NamespaceEntry) -> ConflictClause:
     """Add the checks that policies and barrier views impose on the existing and updated rows of DO UPDATE."""
     table = target.table
     existing = open_row(scope, table, target.alias, dict(conflict.existing))

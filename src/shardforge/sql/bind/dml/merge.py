@@ -22,7 +22,7 @@ from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.query.from_clause import bind_item, lookup_relation
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, existing_row, new_rows
-from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
 from shardforge.sql.bind.tables import bind_index_parts, bind_parts, new_row, open_returned, open_row
 from shardforge.sql.bind.tree import (
     BoolOp,
@@ -153,7 +153,7 @@ class _Sides:
         indexed = bind_index_parts(self._scope.shared, table, self._old)
         return Delete(table, rows, self._key, self._old, *indexed, *self.returned(clause, None), met=self._met("d"))
 
-    def returned(self, clause: Node, new: Visible | None) -> _Returned:
+    def returned(self, clause: Node, new: NamespaceEntry | None) -> _Returned:
         """Bind RETURNING for a clause that has a target row. `new` is the updated row, if any."""
         scope, source = self._scope, self._source
         if "returningClause" not in self._node:
@@ -213,7 +213,7 @@ class _Sides:
         )
 
     def _met(self, command: str) -> tuple[RowTest, ...]:
-        row = Visible(self.target.alias, self._item.columns, self._item)
+        row = NamespaceEntry(self.target.alias, self._item.columns, self._item)
         with as_reader_of(self._scope, self.target.views):
             return existing_row(self._scope, self.target.table, row, command, "target")
 
@@ -229,7 +229,7 @@ def _check(scope: Scope, clauses: list[Node]) -> None:
             certain.add(kind)
 
 
-def _check_names(scope: Scope, target: Visible, source: list[Visible]) -> None:
+def _check_names(scope: Scope, target: NamespaceEntry, source: list[NamespaceEntry]) -> None:
     """Raises: 42712."""
     if any(entry.relation and entry.alias == target.alias for entry in source):
         raise scope.shared.error(

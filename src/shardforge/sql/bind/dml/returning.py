@@ -12,7 +12,7 @@ from shardforge.sql.bind.expressions.columns import find_relation
 from shardforge.sql.bind.expressions.rows import fields_of
 from shardforge.sql.bind.query.from_clause import lookup_relation
 from shardforge.sql.bind.query.targets import bind_targets, resolve_unknown_targets
-from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
 from shardforge.sql.bind.tree import ColumnRef, Const, Expression, OutputColumn
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualTable
@@ -59,7 +59,7 @@ def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
     return scope.shared.error(f"{what} rules are not supported for data-modifying statements in WITH", "0A000")
 
 
-def optional_row(scope: Scope, row: Visible, present: Expression = NEVER) -> Visible:
+def optional_row(scope: Scope, row: NamespaceEntry, present: Expression = NEVER) -> NamespaceEntry:
     """A row whose columns are NULL unless it is `present`."""
     made = replace(row, present=present)
     with scope.shared.env.needs.none():  # only columns that the statement names require privileges
@@ -107,7 +107,7 @@ def _mentions(node: Any, name: str) -> bool:
 
 
 def bind_returning(
-    scope: Scope, node: Node, *, old: Visible | None = None, new: Visible | None = None
+    scope: Scope, node: Node, *, old: NamespaceEntry | None = None, new: NamespaceEntry | None = None
 ) -> tuple[tuple[OutputColumn, ...], tuple[Expression, ...]]:
     """Bind a RETURNING list over the old and new rows. Returns (output columns, their expressions)."""
     either = new or old

@@ -17,24 +17,24 @@ from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import lookup_relation, open_view
 from shardforge.sql.bind.query.from_items import RangeItem
 from shardforge.sql.bind.row_security import as_reader_of, visible_rows
-from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NO_RIGHT, NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import Relation
 from shardforge.sql.catalog.descriptors import View
 
 BELOW: Final = "*BELOW*"
 
 
-def revealed(row: Visible) -> Visible:
+def revealed(row: NamespaceEntry) -> NamespaceEntry:
     """A row under the alias `BELOW`. Only a rule's own text reads it, so the user needs no privilege."""
     columns = [
         RangeColumn(c.name, c.type, c.typmod, c.item, c.table, c.attnum, source=c, right=NO_RIGHT)
         for c in row.columns
         if not c.hidden
     ]
-    return Visible(BELOW, columns, row.item, unqualified=False)
+    return NamespaceEntry(BELOW, columns, row.item, unqualified=False)
 
 
-def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
+def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
     """The FROM item of a marked RangeVar, and its two namespace entries."""
     relation = lookup_relation(scope, node)
     views: list[View] = []
@@ -48,8 +48,8 @@ def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     else:
         item = table_item(scope, relation, alias, select_of(views[0])["fromClause"][0]["RangeVar"] if views else node)
         with as_reader_of(scope, views):
-            item.policies = visible_rows(scope, relation, Visible(alias, item.columns, item), "r")
-    row = Visible(alias, item.columns, item)
+            item.policies = visible_rows(scope, relation, NamespaceEntry(alias, item.columns, item), "r")
+    row = NamespaceEntry(alias, item.columns, item)
     target = through_views(relation, views, alias)
     return _Filtered(item, target.conditions(scope, row)), [target.shown(scope, row), revealed(row)]
 

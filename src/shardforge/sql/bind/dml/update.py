@@ -20,7 +20,7 @@ from shardforge.sql.bind.query.from_clause import bind_from, key_of, open_view
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, TableItem
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, names_columns, new_rows, visible_rows
-from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
 from shardforge.sql.bind.tables import bind_index_parts, bind_parts, new_row, open_returned, open_row
 from shardforge.sql.bind.tree import (
     ColumnId,
@@ -35,7 +35,7 @@ from shardforge.sql.bind.tree import (
 
 def open_rows(
     scope: Scope, target: ChangeTarget, node: Node, commands: str
-) -> tuple[ChangeTarget, RangeItem, Visible, list[ViewCondition]]:
+) -> tuple[ChangeTarget, RangeItem, NamespaceEntry, list[ViewCondition]]:
     """Open the target for scanning. Returns (target, FROM item, namespace entry, view conditions).
 
     The policies for `commands` filter the rows. `commands` includes 'r' if the statement reads any column.
@@ -50,7 +50,7 @@ def open_rows(
     else:
         item = open_view(scope, target.triggered, target.alias)
     item.aliased = "alias" in node
-    row = Visible(target.alias, item.columns, item)
+    row = NamespaceEntry(target.alias, item.columns, item)
     if isinstance(item, TableItem):
         with as_reader_of(scope, target.views):
             item.policies = visible_rows(scope, target.table, row, commands)
@@ -60,7 +60,7 @@ def open_rows(
     return target, item, visible, conditions
 
 
-def _bind_others(scope: Scope, target: Visible, items: list[Node]) -> RangeItem:
+def _bind_others(scope: Scope, target: NamespaceEntry, items: list[Node]) -> RangeItem:
     """The target cross-joined with the FROM or USING list; the namespace holds both."""
     target.lateral_only = True
     target.lateral_ok = False

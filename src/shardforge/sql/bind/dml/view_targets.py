@@ -31,7 +31,7 @@ from shardforge.sql.bind.dml.view_columns import (
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.known_columns import known_row, source_row
 from shardforge.sql.bind.query.from_clause import require_unrestricted
-from shardforge.sql.bind.scope import RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, RangeColumn, Scope
 from shardforge.sql.bind.tables import with_identities
 from shardforge.sql.bind.tree import AllowedRows, BooleanTest, Expression, Filter, Relation, RowTest
 from shardforge.sql.bind.walk import conjunction
@@ -116,13 +116,13 @@ class ChangeTarget:
         pairs = zip(self.named.columns, self.views[-1].columns, strict=True)
         return replace(self.named, columns=tuple(replace(column, default=own.default) for column, own in pairs))
 
-    def shown(self, scope: Scope, row: Visible) -> Visible:
+    def shown(self, scope: Scope, row: NamespaceEntry) -> NamespaceEntry:
         """A row of the table as the statement sees it."""
         for view, below in self._levels():
             row, _ = _through(scope, view, below, row)
         return known_row(scope.shared.definition, self.views[-1] if self.views else self.table, row)
 
-    def conditions(self, scope: Scope, row: Visible) -> list[ViewCondition]:
+    def conditions(self, scope: Scope, row: NamespaceEntry) -> list[ViewCondition]:
         """The WHERE conditions of the views, the innermost first."""
         found = []
         for view, below in self._levels():
@@ -133,7 +133,7 @@ class ChangeTarget:
                 found[-1] = found[-1]._replace(barrier=True)
         return found
 
-    def visibility_tests(self, scope: Scope, row: Visible, policies: tuple[RowTest, ...]) -> tuple[RowTest, ...]:
+    def visibility_tests(self, scope: Scope, row: NamespaceEntry, policies: tuple[RowTest, ...]) -> tuple[RowTest, ...]:
         """Tests that an existing row is hidden neither by the table's `policies` nor by a barrier view."""
         barriers = [at for at, view in enumerate(self.views) if view.has_option("security_barrier")]
         if not barriers:
@@ -145,7 +145,7 @@ class ChangeTarget:
         passed = conjunction([BooleanTest(condition, "true", negated=False) for condition in conditions])
         return () if passed is None else (RowTest(message, passed),)
 
-    def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
+    def check_options(self, scope: Scope, row: NamespaceEntry) -> tuple[RowTest, ...]:
         """The tests of WITH CHECK OPTION for a new row. A CASCADED option covers the views below too."""
         checks: list[RowTest] = []
         inner: list[RowTest] = []
@@ -202,7 +202,9 @@ def _renamed(view: View, below: Table | View, named: Table) -> Table:
     return replace(named, name=view.name, columns=tuple(columns))
 
 
-def _through(scope: Scope, view: View, below: Table | View, row: Visible) -> tuple[Visible, Expression | None]:
+def _through(
+    scope: Scope, view: View, below: Table | View, row: NamespaceEntry
+) -> tuple[NamespaceEntry, Expression | None]:
     """Project an underlying row through a view. Returns the view's row and its WHERE condition."""
     select = select_of(view)
     inner, columns, condition = source_row(select, below, row), [], None
@@ -219,4 +221,4 @@ def _through(scope: Scope, view: View, below: Table | View, row: Visible) -> tup
             columns.append(made)
         if "whereClause" in select:
             condition = coerce_boolean(scope, bind_in(scope, select["whereClause"], "where"), "WHERE", None)
-    return Visible(row.alias, columns, row.item, row_type=view.type_oid), condition
+    return NamespaceEntry(row.alias, columns, row.item, row_type=view.type_oid), condition

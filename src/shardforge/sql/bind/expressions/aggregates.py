@@ -14,13 +14,13 @@ from typing import Any
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, bind_in, binds, location_of
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.expressions.calls import Arguments, complete_arguments, find_function
 from shardforge.sql.bind.expressions.casts import choose_common_type, coerce_boolean, coerce_to_common, resolve_unknown
 from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate
 from shardforge.sql.bind.placement import CLAUSES, check_aggregate
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
-from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import AggregateCall, Call, Collated, ColumnRef, Const, Expression, SortKey
 from shardforge.sql.bind.walk import has_set, nodes, references

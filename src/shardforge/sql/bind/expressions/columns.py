@@ -16,10 +16,10 @@ from shardforge.sql.bind.expressions.calls import call_on_row
 from shardforge.sql.bind.expressions.casts import named_field, type_name
 from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
-from shardforge.sql.bind.meanings import Meanings, Referent
+from shardforge.sql.bind.meanings import Referent, Resolutions
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, VirtualItem
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS, RowItem
 from shardforge.sql.bind.tree import (
     Case,
@@ -85,7 +85,9 @@ def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
     return None if row is None else Referent(row[1], row[1].item.scalar)
 
 
-def _note_columns(scope: Scope, meanings: Meanings, node: Node, columns: list[tuple[Visible, RangeColumn]]) -> None:
+def _note_columns(
+    scope: Scope, meanings: Resolutions, node: Node, columns: list[tuple[NamespaceEntry, RangeColumn]]
+) -> None:
     """For a new definition, record the columns that a name or `*` refers to, and their qualified names."""
     definition = definition_of(node)
     if isinstance(definition, NewDefinition):
@@ -96,7 +98,7 @@ def _note_columns(scope: Scope, meanings: Meanings, node: Node, columns: list[tu
             meanings.qualified[id(node)] = names
 
 
-def _qualified_name(scope: Scope, visible: Visible, column: RangeColumn) -> list[str]:
+def _qualified_name(scope: Scope, visible: NamespaceEntry, column: RangeColumn) -> list[str]:
     """An unambiguous name for this column, qualified if possible. Empty if there is none."""
     for names in ([visible.alias or column.item.alias or "", column.name], [column.name]):
         with suppress(QueryError):  # the name is ambiguous
@@ -161,7 +163,7 @@ def find_column(scope: Scope, name: str, location: int | None) -> Expression | N
     return None
 
 
-def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scope, Visible, RangeColumn] | None:
+def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scope, NamespaceEntry, RangeColumn] | None:
     for level in scope.levels():
         found = None
         for visible in level.namespace:
@@ -178,7 +180,7 @@ def _visible_column(scope: Scope, name: str, location: int | None) -> tuple[Scop
     return None
 
 
-def _stored_items(scope: Scope) -> list[tuple[Scope, Visible]]:
+def _stored_items(scope: Scope) -> list[tuple[Scope, NamespaceEntry]]:
     """The items whose system columns an unqualified name can refer to, innermost first."""
     return [
         (level, visible)
@@ -239,7 +241,7 @@ def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int |
     return RowFact(name, item.table, args, type_oid)
 
 
-def _check_lateral(scope: Scope, visible: Visible, location: int | None) -> None:
+def _check_lateral(scope: Scope, visible: NamespaceEntry, location: int | None) -> None:
     if visible.lateral_only and not visible.lateral_ok:
         raise scope.shared.error(
             f'invalid reference to FROM-clause entry for table "{visible.alias}"',
@@ -249,7 +251,9 @@ def _check_lateral(scope: Scope, visible: Visible, location: int | None) -> None
         )
 
 
-def find_relation(scope: Scope, schema: str | None, name: str, location: int | None) -> tuple[Scope, Visible] | None:
+def find_relation(
+    scope: Scope, schema: str | None, name: str, location: int | None
+) -> tuple[Scope, NamespaceEntry] | None:
     """Resolve a relation name to a FROM item. Raises: 42P09."""
     wanted = 0
     if schema is not None:
@@ -263,7 +267,7 @@ def find_relation(scope: Scope, schema: str | None, name: str, location: int | N
             return None
         wanted = relation.id
     for level in scope.levels():
-        found: Visible | None = None
+        found: NamespaceEntry | None = None
         for visible in level.namespace:
             if not visible.relation or visible.alias != name:
                 continue
@@ -280,7 +284,7 @@ def find_relation(scope: Scope, schema: str | None, name: str, location: int | N
     return None
 
 
-def column_of(scope: Scope, home: Scope, visible: Visible, name: str, location: int | None) -> Expression | None:
+def column_of(scope: Scope, home: Scope, visible: NamespaceEntry, name: str, location: int | None) -> Expression | None:
     """A named column of one FROM item."""
     found: RangeColumn | None = None
     for column in visible.columns:
@@ -312,7 +316,7 @@ def _qualified(scope: Scope, names: list[str], location: int) -> Expression:
     raise missing_relation(scope, names[-2], location)
 
 
-def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tuple[Scope, Visible] | None, str]:
+def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tuple[Scope, NamespaceEntry] | None, str]:
     """Resolve all but the last of `names` to a FROM item. Returns that item and the last name."""
     *qualifier, column = names
     if len(qualifier) == 3:
@@ -358,7 +362,7 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
     )
 
 
-def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None) -> Expression:
+def whole_row(scope: Scope, home: Scope, visible: NamespaceEntry, location: int | None) -> Expression:
     """A FROM item's row as one value; NULL where an outer join found no row."""
     item = visible.item
     if item.scalar is not None:

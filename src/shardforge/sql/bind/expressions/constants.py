@@ -28,7 +28,7 @@ from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import Column, RowType, fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.datetime.moments import DATETIMES, depends_on_now
+from shardforge.sql.types.datetime.relative_literals import DATETIMES, depends_on_now
 from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.record import check_count, parse_record
 from shardforge.sql.types.registry import (

@@ -27,7 +27,7 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
-from shardforge.sql.catalog.expressions.places import VALUE, value_table
+from shardforge.sql.catalog.expressions.contexts import VALUE, value_table
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name

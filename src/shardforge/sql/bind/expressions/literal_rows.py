@@ -20,7 +20,7 @@ from shardforge.sql.bind.tree import Const
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.parse.literal_rows import Members, Number, Value
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime.moments import depends_on_now
+from shardforge.sql.types.datetime.relative_literals import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 from shardforge.sql.types.values import Array
 

@@ -49,7 +49,7 @@ from shardforge.sql.parse.long_values import Cells, Form, Kind, LongValues
 from shardforge.sql.parse.statements import value_lists
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
-from shardforge.sql.types.datetime.moments import depends_on_now
+from shardforge.sql.types.datetime.relative_literals import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 
 _TYPES: Final = {Kind.INT4: oids.INT4, Kind.INT8: oids.INT8, Kind.NUMERIC: oids.NUMERIC, Kind.STRING: oids.UNKNOWN}

@@ -36,7 +36,7 @@ from shardforge.sql.bind.query.from_items import (
 )
 from shardforge.sql.bind.query.sampling import sample
 from shardforge.sql.bind.row_security import visible_rows
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import (
     BoolOp,
     Coalesce,
@@ -98,7 +98,7 @@ def _finisher(kind: str, condition: Expression | None, right_item: RangeItem) ->
     return finish
 
 
-def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) -> None:
+def check_names(scope: Scope, known: Sequence[NamespaceEntry], new: Sequence[NamespaceEntry]) -> None:
     """Raise 42712 if a relation name is used twice."""
     for entry in new:
         if not entry.relation or entry.alias is None:
@@ -112,7 +112,7 @@ def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) 
                 raise scope.shared.error(f'table name "{entry.alias}" specified more than once', "42712")
 
 
-def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
+def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
     """Bind a FROM item, and return it with its namespace entries."""
     inner = next(iter(node.values()))
     with scope.shared.within(inner):
@@ -123,7 +123,7 @@ def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     return item, visible
 
 
-def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
+def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
     for kind, inner in node.items():
         if kind == "RangeVar" and "reveals" in inner:
             from shardforge.sql.bind.dml.revealed import bind_revealed  # a circular import
@@ -131,12 +131,12 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
             return bind_revealed(scope, inner)
         if kind == "RangeVar":
             item = bind_range_var(scope, inner)
-            return item, [Visible(item.alias, item.columns, item)]
+            return item, [NamespaceEntry(item.alias, item.columns, item)]
         if kind == "RangeSubselect":
             item = _bind_subselect(scope, inner)
             unqualified = not inner.get("qualified")  # `*` excludes a rule's OLD and NEW
             alias = item.alias if "alias" in inner else None
-            return item, [Visible(alias, item.columns, item, alias is not None, unqualified)]
+            return item, [NamespaceEntry(alias, item.columns, item, alias is not None, unqualified)]
         if kind in ("RangeFunction", "JsonTable", "RangeTableFunc"):
             item = (
                 bind_range_function(scope, inner)
@@ -144,7 +144,7 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
                 else bind_table_construct(scope, kind, inner)
             )
             rename_columns(scope, item, inner.get("alias"))
-            return item, [Visible(item.alias, item.columns, item)]
+            return item, [NamespaceEntry(item.alias, item.columns, item)]
         if kind == "JoinExpr":
             return _bind_join(scope, inner)
         if kind == "RangeTableSample":
@@ -222,7 +222,7 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
                 return open_view(scope, replace(found.query, owner=found.owner), alias)
             _require_populated(scope, found)
         item = table_item(scope, found, alias, node)
-        item.policies = visible_rows(scope, found, Visible(alias, item.columns, item), "r")
+        item.policies = visible_rows(scope, found, NamespaceEntry(alias, item.columns, item), "r")
         return item
     if isinstance(found, View):
         require_unrestricted(scope, found)
@@ -386,7 +386,7 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
 # ---------------------------------------------------------------- joins
 
 
-def _bind_join(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
+def _bind_join(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
     kind = _JOINS[node.get("jointype", "JOIN_INNER")]
     left, left_visible = bind_item(scope, node["larg"])
     outside = scope.namespace
@@ -427,10 +427,10 @@ def _joined(
     kind: str,
     condition: Expression | None,
     sides: tuple[RangeItem, RangeItem],
-    visible: list[Visible],
+    visible: list[NamespaceEntry],
     merged: list[RangeColumn],
     names: list[str] | None,
-) -> tuple[RangeItem, list[Visible]]:
+) -> tuple[RangeItem, list[NamespaceEntry]]:
     alias_node = node.get("alias")
     alias = None if alias_node is None else alias_node["aliasname"]
     left, right = sides
@@ -447,21 +447,21 @@ def _joined(
         scope.hidden.update(entry.alias for entry in visible if entry.alias is not None)
         item.columns = [RangeColumn(c.name, c.type, c.typmod, item, c.table, c.attnum, source=c) for c in item.columns]
         rename_columns(scope, item, alias_node)
-        return item, [Visible(alias, item.columns, item)]
+        return item, [NamespaceEntry(alias, item.columns, item)]
     for entry in visible:
         entry.unqualified = False
-    entries = [*visible, Visible(None, item.columns, item, relation=False)]
+    entries = [*visible, NamespaceEntry(None, item.columns, item, relation=False)]
     using_alias = node.get("join_using_alias")
     if using_alias is not None:
         named = RelationItem(using_alias["aliasname"], Values((), ()))
         named.columns = merged
         named.aliased = True
-        entries.append(Visible(named.alias, merged, named, unqualified=False))
+        entries.append(NamespaceEntry(named.alias, merged, named, unqualified=False))
         check_names(scope, visible, entries[-1:])
     return item, entries
 
 
-def _star_columns(visible: Sequence[Visible]) -> list[RangeColumn]:
+def _star_columns(visible: Sequence[NamespaceEntry]) -> list[RangeColumn]:
     return [c for entry in visible if entry.unqualified for c in entry.columns if not c.hidden]
 
 
@@ -472,7 +472,7 @@ def _mark_nullable(item: RangeItem) -> None:
         _mark_nullable(item.right)
 
 
-def _on(scope: Scope, node: Node, visible: list[Visible]) -> Expression:
+def _on(scope: Scope, node: Node, visible: list[NamespaceEntry]) -> Expression:
     outside, scope.namespace = scope.namespace, visible
     clause, scope.clause = scope.clause, "join"
     try:

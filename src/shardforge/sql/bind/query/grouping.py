@@ -15,7 +15,7 @@ from dataclasses import fields, is_dataclass, replace
 from functools import cache
 from typing import TYPE_CHECKING, Any, cast
 
-from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.scope import RangeColumn, Scope
 from shardforge.sql.bind.tree import (
     Aggregate,

@@ -19,7 +19,7 @@ from shardforge.sql.bind.query.from_items import (
     VirtualItem,
 )
 from shardforge.sql.bind.row_security import visible_rows
-from shardforge.sql.bind.scope import Node, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression, LockRows, Relation
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
@@ -131,7 +131,7 @@ def _lock(
             raise scope.shared.error(f'cannot lock rows in materialized view "{item.table.name}"', "42809")
         scope.shared.env.needs.relation(item.table.id, "w")
         if isinstance(item, TableItem):  # a row can be locked only if the UPDATE policies allow it
-            row = Visible(item.alias, item.columns, item)
+            row = NamespaceEntry(item.alias, item.columns, item)
             item.policies = [*visible_rows(scope, item.table, row, "w"), *item.policies]
         locks.add(key_of(scope, item), item.table, strength, policy)
         return

@@ -29,7 +29,7 @@ from shardforge.sql.bind.query.grouping import Keys, Regrouping, Set
 from shardforge.sql.bind.query.locking import LOCK_CLAUSES, Locks, bind_locking
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
 from shardforge.sql.bind.query.targets import Target, bind_targets, find_target, resolve_unknown_targets
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import (
     Collated,
     ColumnId,
@@ -246,7 +246,7 @@ def _bind_values(scope: Scope, node: Node) -> Select:
     for column in item.columns:
         assert column.id is not None
         scope.own[column.id] = column
-    scope.namespace.append(Visible(item.alias, item.columns, item))
+    scope.namespace.append(NamespaceEntry(item.alias, item.columns, item))
     targets = [Target(scope.use(c, scope, None), c.name, None) for c in item.columns]
     select = Select(scope, item, targets)
     if "sortClause" in node:

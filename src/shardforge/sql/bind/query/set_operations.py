@@ -18,7 +18,7 @@ from shardforge.sql.bind.query.from_items import RelationItem
 from shardforge.sql.bind.query.select import Select, bind_limit, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.sorting import require_equality, sort_key
 from shardforge.sql.bind.query.targets import Target, find_target
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import (
     ColumnId,
     ColumnRef,
@@ -176,7 +176,7 @@ def _sort(scope: Scope, items: list[Node], query: Query) -> tuple[SortKey, ...]:
     """Bind ORDER BY over the result columns, which it can reference only by name or position."""
     item = RelationItem(None, query.root)
     item.columns = [RangeColumn(o.name, o.type, o.typmod, item, 0, i, o.column) for i, o in enumerate(query.outputs, 1)]
-    scope.namespace.append(Visible(None, item.columns, item, relation=False))
+    scope.namespace.append(NamespaceEntry(None, item.columns, item, relation=False))
     targets = [Target(ColumnRef(o.column, o.type, o.typmod), o.name, None, id=o.column) for o in query.outputs]
     keys = []
     for each in items:

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from shardforge.sql.bind.dispatch import bind, bind_in, location_of
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.expressions.casts import resolve_unknown
 from shardforge.sql.bind.expressions.columns import expand_row, expand_star, find_column
 from shardforge.sql.bind.names import column_name
-from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references

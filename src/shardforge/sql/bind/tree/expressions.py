@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, NewType
 
-from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
+from shardforge.sql.bind.tree.node import CachesFacts, tree_node
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.types import oids
@@ -50,7 +50,7 @@ class ColumnRef:
 
 
 @tree_node
-class Call(KeepsFacts):
+class Call(CachesFacts):
     """A function, operator or function-cast: `proc` is its pg_proc oid. VARIADIC arguments are one array.
 
     `volatile` is pg_proc.provolatile ('i', 's', 'v'). `retset`: allowed only where a ProjectSet or
@@ -98,7 +98,7 @@ class IoCast:
 
 
 @tree_node
-class Relabel(KeepsFacts):
+class Relabel(CachesFacts):
     """A binary-coercible cast: the same value under another type."""
 
     arg: Expression
@@ -107,7 +107,7 @@ class Relabel(KeepsFacts):
 
 
 @tree_node
-class ArrayCast(KeepsFacts):
+class ArrayCast(CachesFacts):
     """A cast element by element; `element` is an expression over `Placeholder` of the source's element."""
 
     arg: Expression
@@ -276,7 +276,7 @@ class CollatedCall:
 
 
 @tree_node
-class BoolOp(KeepsFacts):
+class BoolOp(CachesFacts):
     """'and', 'or' (two or more arguments), 'not' (one), in three-valued logic."""
 
     op: str
@@ -286,7 +286,7 @@ class BoolOp(KeepsFacts):
 
 
 @tree_node
-class NullTest(KeepsFacts):
+class NullTest(CachesFacts):
     """IS [NOT] NULL; on rows, PostgreSQL's all-null / all-not-null rule when `row`."""
 
     arg: Expression
@@ -297,7 +297,7 @@ class NullTest(KeepsFacts):
 
 
 @tree_node
-class BooleanTest(KeepsFacts):
+class BooleanTest(CachesFacts):
     """IS [NOT] TRUE | FALSE | UNKNOWN: `test` is 'true', 'false' or 'unknown'."""
 
     arg: Expression
@@ -320,7 +320,7 @@ class DistinctTest:
 
 
 @tree_node
-class Case(KeepsFacts):
+class Case(CachesFacts):
     """Searched CASE (the simple form is bound to equality conditions)."""
 
     whens: tuple[tuple[Expression, Expression], ...]
@@ -332,7 +332,7 @@ class Case(KeepsFacts):
 
 
 @tree_node
-class Coalesce(KeepsFacts):
+class Coalesce(CachesFacts):
     """The first argument that is not null."""
 
     args: tuple[Expression, ...]
@@ -363,7 +363,7 @@ class NullIf:
 
 
 @tree_node
-class ArrayExpr(KeepsFacts):
+class ArrayExpr(CachesFacts):
     """ARRAY[...]; `nested` when the elements are arrays of the result's element type."""
 
     elements: tuple[Expression, ...]
@@ -422,7 +422,7 @@ class SubscriptAssignment:
 
 
 @tree_node
-class ScalarArrayOp(KeepsFacts):
+class ScalarArrayOp(CachesFacts):
     """left op ANY|ALL (array), by the operator's function `proc`. IN (list) is bound to this over an ArrayExpr."""
 
     proc: int
@@ -434,7 +434,7 @@ class ScalarArrayOp(KeepsFacts):
 
 
 @tree_node
-class RowCompare(KeepsFacts):
+class RowCompare(CachesFacts):
     """(a, b) < (c, d): `op` is one of < <= > >=; pairs carry (less proc, equal proc)."""
 
     op: str
@@ -446,7 +446,7 @@ class RowCompare(KeepsFacts):
 
 
 @tree_node
-class Subquery(KeepsFacts):
+class Subquery(CachesFacts):
     """A subquery in an expression.
 
     `kind` is 'scalar', 'exists', 'array', 'any', 'all' or 'row'. For any, all and row, `test` is the comparison, over
@@ -487,7 +487,7 @@ class AggregateCall:
 
 
 @tree_node
-class SortKey(KeepsFacts):
+class SortKey(CachesFacts):
     """One ORDER BY key. Order is by the type's btree order, that is by `sort_key` of its oid."""
 
     expression: Expression

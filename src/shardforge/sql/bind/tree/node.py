@@ -25,7 +25,7 @@ def plan_node[T](kind: type[T]) -> type[T]:
     return dataclass(slots=True, unsafe_hash=True, kw_only=True)(kind)
 
 
-class KeepsFacts:
+class CachesFacts:
     """An expression that caches what `walk` computed about it. The cache is not a field, so `replace` drops it."""
 
     __slots__ = ("facts",)
@@ -34,7 +34,7 @@ class KeepsFacts:
     """The columns that it references, and whether it is volatile. Unset until first needed."""
 
 
-class KeepsNodes:
+class CachesNodes:
     """A node that caches the result of its first walk, because every planner rule traverses it."""
 
     __slots__ = ("below",)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from shardforge.sql.bind.tree.expressions import AggregateCall, ColumnId, Expression, SortKey
-from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
+from shardforge.sql.bind.tree.node import CachesNodes, tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
@@ -58,7 +58,7 @@ class VirtualScan:
 
 
 @tree_node
-class Values(KeepsNodes):
+class Values(CachesNodes):
     """VALUES lists, or one empty row for a SELECT without FROM."""
 
     columns: tuple[ColumnId, ...]
@@ -86,7 +86,7 @@ class CteScan:
 
 
 @tree_node
-class Filter(KeepsNodes):
+class Filter(CachesNodes):
     """Rows for which `condition` is true."""
 
     input: Relation
@@ -105,7 +105,7 @@ class AllowedRows:
 
 
 @tree_node
-class Project(KeepsNodes):
+class Project(CachesNodes):
     """Computes `outputs`, and drops all other input columns."""
 
     input: Relation
@@ -121,7 +121,7 @@ class ProjectSet:
 
 
 @tree_node
-class Join(KeepsNodes):
+class Join(CachesNodes):
     """kind 'inner' | 'left' | 'right' | 'full' | 'cross' | 'semi' | 'anti'.
 
     `lateral`: the right side uses columns of the left.
@@ -191,7 +191,7 @@ class Window:
 
 
 @tree_node
-class Distinct(KeepsNodes):
+class Distinct(CachesNodes):
     """DISTINCT over `on` (all output columns when empty); DISTINCT ON keeps the first in the input's order."""
 
     input: Relation
@@ -199,7 +199,7 @@ class Distinct(KeepsNodes):
 
 
 @tree_node
-class Sort(KeepsNodes):
+class Sort(CachesNodes):
     """ORDER BY, stable."""
 
     input: Relation
@@ -207,7 +207,7 @@ class Sort(KeepsNodes):
 
 
 @tree_node
-class Limit(KeepsNodes):
+class Limit(CachesNodes):
     """LIMIT/OFFSET; `with_ties` needs the Sort right below."""
 
     input: Relation
@@ -317,7 +317,7 @@ class OutputColumn:
 
 
 @tree_node
-class Query(KeepsNodes):
+class Query(CachesNodes):
     """A SELECT or VALUES statement, or a subquery."""
 
     root: Relation

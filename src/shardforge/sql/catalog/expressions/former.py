@@ -1,7 +1,7 @@
 """Reads the legacy format of stored expressions, in which releases up to 0.6.0 embedded oids in the SQL text.
 
-Data directories and backups contain this format until `ddl.conversion` has run. Unqualified names in it always refer to
-built-in objects.
+Data directories and backups contain this format until `ddl.definition_upgrade` has run. Unqualified names in it always
+refer to built-in objects.
 """
 
 from __future__ import annotations

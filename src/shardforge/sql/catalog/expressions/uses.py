@@ -10,9 +10,9 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, CompositeType, Domain, Table, UserType, View
+from shardforge.sql.catalog.expressions.contexts import texts_of
 from shardforge.sql.catalog.expressions.form import PART, unpacked
 from shardforge.sql.catalog.expressions.former import spelled_names
-from shardforge.sql.catalog.expressions.places import texts_of
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.types import oids

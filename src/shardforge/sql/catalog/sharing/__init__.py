@@ -5,8 +5,8 @@ order. The committing process notifies the others (`publisher`). The log also se
 earlier timestamp (`past`).
 
 A strong table lock is requested from every process (`strong_locks`), and each keeps a local record of it, called a note
-(`notes`). Sequence values come from the controller's memory (`reserves`, `sequence_service`). Hidden row numbers come
-from a block that each process reserves (`row_numbers`).
+(`remote_locks`). Sequence values come from the controller's memory (`reserves`, `sequence_service`). Hidden row numbers
+come from a block that each process reserves (`row_numbers`).
 
 Descriptors record which ICU library each index needs (`libraries`) and which function semantics apply (`semantics`), so
 that all processes agree on both.

@@ -13,7 +13,7 @@ from typing import Any, TypeAliasType, cast, get_args
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
-from shardforge.sql.catalog.expressions.places import needs_version_0_7
+from shardforge.sql.catalog.expressions.contexts import needs_version_0_7
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 Sought = Callable[[Declared], bool]

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import TxnId
 from shardforge.rpc.peers import PeerGroup
-from shardforge.sql.catalog.sharing.notes import (
+from shardforge.sql.catalog.sharing.remote_locks import (
     IN_FORCE,
     POLL_SECONDS,
     RELEASE,

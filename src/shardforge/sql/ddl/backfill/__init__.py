@@ -1,9 +1,9 @@
 """Implements the parts of DDL that read every row of a table: index builds, constraint validation and rewrites.
 
 `by_rows` processes one row at a time in the node's own process. `by_workers` and `checks` delegate to worker processes
-(`sql.bulk`), which work on whole columns, and `questions` evaluates the expressions that workers cannot. `rewrite`
-copies a table into new storage, `conversion` maps each old row to its new form, and `catchup` applies the changes that
-commit during the copy. `writer` writes the new keys.
+(`sql.bulk`), which work on whole columns, and `worker_evaluation` evaluates the expressions that workers cannot.
+`rewrite` copies a table into new storage, `row_conversion` maps each old row to its new form, and `catchup` applies the
+changes that commit during the copy. `writer` writes the new keys.
 
 Invariant: a cleanup marker covers all new keys, so that they are removed if the statement fails.
 """

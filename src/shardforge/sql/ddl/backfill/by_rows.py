@@ -31,7 +31,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files
 from shardforge.sql.ddl.backfill.checks import Rule, Test, verify_by_files
-from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
+from shardforge.sql.ddl.backfill.worker_evaluation import ROWS_A_TURN
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of

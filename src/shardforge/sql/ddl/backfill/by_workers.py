@@ -29,7 +29,7 @@ from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
-from shardforge.sql.ddl.backfill.questions import Questions
+from shardforge.sql.ddl.backfill.worker_evaluation import WorkerEvaluator
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.storage.estimation import cuts_of_span
@@ -139,7 +139,7 @@ async def _drive(
     ddl: Ddl,
     source: Source,
     spans: Sequence[Bounds],
-    questions: Questions,
+    questions: WorkerEvaluator,
     adder: Adder,
     progress: IndexProgress | None,
     *,
@@ -164,7 +164,7 @@ async def _drive(
 async def _drive_all(
     ddl: Ddl,
     source: Source,
-    questions: Questions,
+    questions: WorkerEvaluator,
     ingest: Ingest | None,
     progress: IndexProgress | None,
     *,
@@ -204,7 +204,9 @@ async def copy_by_files(
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
     await writer.begin()  # otherwise each part would write its own cleanup marker
     try:
-        rows = await _drive_all(ddl, source, Questions(ddl, new, indexes), writer.ingest, progress, alone=numbered)
+        rows = await _drive_all(
+            ddl, source, WorkerEvaluator(ddl, new, indexes), writer.ingest, progress, alone=numbered
+        )
     except _UnfitRowError:
         return False  # the statement will fail, and its cleanup marker covers what was written
     if numbered:
@@ -222,7 +224,7 @@ async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
 async def _distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | None:
     """Count the entries that the rows need in an index, without writing any. Returns None on a duplicate."""
     indexes = tuple(replace(one, unique=True) if one.id == index.id else one for one in source.table.indexes)
-    questions = Questions(ddl, replace(source.table, indexes=indexes), (index.number,))
+    questions = WorkerEvaluator(ddl, replace(source.table, indexes=indexes), (index.number,))
     try:
         return await _drive_all(ddl, source, questions, None, None, alone=False)
     except DuplicateKeyError:
@@ -238,7 +240,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 
     Returns False if the caller must fall back to the row-by-row path.
     """
-    questions = Questions(ddl, table, (index.number,))
+    questions = WorkerEvaluator(ddl, table, (index.number,))
     source = await source_of(ddl, "index", table, None, [index], exact=not questions.may_wait)
     if source is None:
         return False
@@ -256,7 +258,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 
 
 async def _fill_run(
-    ddl: Ddl, source: Source, spans: Sequence[Bounds], questions: Questions, progress: IndexProgress
+    ddl: Ddl, source: Source, spans: Sequence[Bounds], questions: WorkerEvaluator, progress: IndexProgress
 ) -> bytes:
     """Execute one run at a new timestamp. Raises: RefusedError, DuplicateKeyError."""
     entries = IndexSpace(source.table, questions.indexes[0]).whole()

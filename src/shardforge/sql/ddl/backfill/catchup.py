@@ -16,7 +16,7 @@ from typing import Final
 
 from shardforge import limits
 from shardforge.sql.ddl.backfill.by_rows import Row
-from shardforge.sql.ddl.backfill.conversion import Conversion, Pair
+from shardforge.sql.ddl.backfill.row_conversion import Pair, RowConverter
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Isolation, Transaction
@@ -26,8 +26,8 @@ CHANGES_A_COMMIT: Final = limits.declare(__name__, "CHANGES_A_COMMIT", 1000, sma
 """Changes applied per commit. A larger transaction is buffered in memory and applied in several commits."""
 
 
-async def catch_up(ddl: Ddl, feed: Feed, conversion: Conversion, writer: BulkWriter) -> int:
-    """Apply all changes committed so far and return their count. Raises the same errors as `conversion.copy`."""
+async def catch_up(ddl: Ddl, feed: Feed, conversion: RowConverter, writer: BulkWriter) -> int:
+    """Apply all changes committed so far and return their count. Raises the same errors as `row_conversion.copy`."""
     applied = 0
     async with aclosing(_portions(feed)) as portions:
         async for portion in portions:
@@ -49,7 +49,7 @@ async def _portions(feed: Feed) -> AsyncGenerator[list[Change]]:
         yield portion
 
 
-async def _apply(ddl: Ddl, portion: Sequence[Change], conversion: Conversion, writer: BulkWriter) -> None:
+async def _apply(ddl: Ddl, portion: Sequence[Change], conversion: RowConverter, writer: BulkWriter) -> None:
     before = {change.key: change.before for change in reversed(portion)}.values()
     after = {change.key: change.after for change in portion}.values()
     if len(portion) <= CHANGES_A_COMMIT:
@@ -72,7 +72,7 @@ async def _exchange(
     ddl: Ddl,
     before: Iterable[bytes | None],
     after: Iterable[bytes | None],
-    conversion: Conversion,
+    conversion: RowConverter,
     writer: BulkWriter,
 ) -> None:
     """Delete the `before` rows from the copy and write the `after` rows, in one commit."""
@@ -90,7 +90,7 @@ async def _exchange(
     await writer.change(writes)
 
 
-async def _stored(reading: Transaction, conversion: Conversion, old: Iterable[Row]) -> dict[bytes, bytes]:
+async def _stored(reading: Transaction, conversion: RowConverter, old: Iterable[Row]) -> dict[bytes, bytes]:
     """The key-value pairs that the copy holds for these rows, including index entries."""
     stored: dict[bytes, bytes] = {}
     keys = [await conversion.key(source) for source in old]
@@ -104,7 +104,7 @@ async def _stored(reading: Transaction, conversion: Conversion, old: Iterable[Ro
 
 async def _to_store(
     reading: Transaction,
-    conversion: Conversion,
+    conversion: RowConverter,
     new: Iterable[Row],
     gone: dict[bytes, bytes],
 ) -> dict[bytes, bytes]:

@@ -23,7 +23,7 @@ from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
 from shardforge.sql.ddl.backfill.by_workers import has_own_writes, parts_of, rows_in, source_of, together
-from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
+from shardforge.sql.ddl.backfill.worker_evaluation import ROWS_A_TURN
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.plan.table_changes import Referenced
 from shardforge.sql.stored.expressions import is_volatile

@@ -22,7 +22,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import Evaluate
 from shardforge.sql.ddl.backfill.catchup import catch_up
-from shardforge.sql.ddl.backfill.conversion import Conversion, copied_columns, copy
+from shardforge.sql.ddl.backfill.row_conversion import RowConverter, copied_columns, copy
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.feeds.feed import Feed
@@ -53,7 +53,7 @@ async def rewrite(
         layouts=(new.layouts[-1],),
         columns=tuple(replace(c, missing=None) for c in new.columns),
     )
-    conversion = Conversion(ddl, old, new, columns, changed)
+    conversion = RowConverter(ddl, old, new, columns, changed)
     marker = codec.Dropped(new)
     if ddl.admits_writers(old):
         writer = BulkWriter(ddl, marker, BATCH_BESIDE_WRITERS)
@@ -92,7 +92,7 @@ async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
             await ddl.acquire(ddl.change(above), TableLockMode.EXCLUSIVE, above.name)
 
 
-async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWriter) -> None:
+async def _copy_beside_writers(ddl: Ddl, conversion: RowConverter, writer: BulkWriter) -> None:
     """Like `copy`, but concurrently with writers. The table is locked exclusively for the final round."""
     coordinator = ddl.store.coordinator
     space = IndexSpace(conversion.old, conversion.old.indexes[0])

@@ -50,7 +50,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
 from shardforge.sql.stored.expressions import columns_in, index_uses, refers_to
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
@@ -63,7 +63,7 @@ class Dependents:
     def __init__(self, ddl: Ddl, plan: DropPlan) -> None:
         self._ddl = ddl
         self._catalog: CatalogSnapshot = ddl.catalog
-        self._mentions = Mentions(ddl.catalog)
+        self._mentions = ReverseIndex(ddl.catalog)
         self._plan = plan
         self._followed: set[int] = set()
         """Oids of the named objects and routines whose dependents have already been added."""

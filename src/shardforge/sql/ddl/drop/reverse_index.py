@@ -25,7 +25,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.expressions.places import expressions_of, texts_of
+from shardforge.sql.catalog.expressions.contexts import expressions_of, texts_of
 from shardforge.sql.catalog.expressions.uses import oids_named, relations_named, row_types_of, types_below, types_of
 from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, FamilyMember, OperatorClass, OperatorFamily
@@ -41,7 +41,7 @@ from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.catalog.usertypes import base_of
 
 
-class Mentions:
+class ReverseIndex:
     """Looks up the objects of each kind that reference an oid."""
 
     def __init__(self, catalog: CatalogSnapshot) -> None:

@@ -12,7 +12,7 @@ from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import bind_table_expression, tree, walk
-from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.equality import same
 from shardforge.sql.catalog.descriptors import Routine, RowType, Table, fields_of
 from shardforge.sql.catalog.expressions.form import has_whole_row
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
@@ -20,7 +20,7 @@ from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.indexes.reindex import rebuild
 
@@ -41,7 +41,7 @@ async def refresh_indexes(ddl: Ddl) -> None:
     if routines:
         tables |= await _callers(ddl, routines)
     for oid in row_types:
-        mentions = Mentions(ddl.catalog)
+        mentions = ReverseIndex(ddl.catalog)
         tables.update(user.id for user in (mentions.users((oid,)) if oid in ROW_OIDS else mentions.relations(oid)))
     for oid in each(sorted(tables)):
         if (table := ddl.catalog.table_by_id(oid)) is not None:
@@ -67,8 +67,8 @@ async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
         if oid not in reached and (known := ddl.catalog.routines.get(oid)) is not None:
             reached.add(oid)
             await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that adds a call must lock it
-            waiting += [other.id for other in Mentions(ddl.catalog).signatures(oid)]
-    tables = [user for user in Mentions(ddl.catalog).relations(*reached) if isinstance(user, Table)]
+            waiting += [other.id for other in ReverseIndex(ddl.catalog).signatures(oid)]
+    tables = [user for user in ReverseIndex(ddl.catalog).relations(*reached) if isinstance(user, Table)]
     for table in tables:
         await ddl.acquire(ddl.change(table), TableLockMode.SHARE_UPDATE_EXCLUSIVE, table.name)
     return {table.id for table in tables}

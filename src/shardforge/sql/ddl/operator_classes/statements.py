@@ -16,7 +16,7 @@ from shardforge.sql.catalog.object_names import for_method, require_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import strings
 from shardforge.sql.ddl.operator_classes.hash_keys import hash_slot
@@ -62,7 +62,7 @@ async def create_class(ddl: Ddl, node: Node) -> str:
         raise QueryError(f"storage type cannot be different from data type{for_method(method)}", "42P17")
     made = OperatorClass(await ddl.new_oid(), name, schema.id, method, family.id, type_oid, ddl.owner)
     _ensure_new(ddl, made)
-    await ddl.put(_with_members(family, members, [made, *Mentions(ddl.catalog).classes(family.id)]), made)
+    await ddl.put(_with_members(family, members, [made, *ReverseIndex(ddl.catalog).classes(family.id)]), made)
     return "CREATE OPERATOR CLASS"
 
 
@@ -77,7 +77,7 @@ async def alter_family(ddl: Ddl, node: Node) -> str:
         await ddl.revise(family)
     else:
         members = await read_members(ddl, method, items)
-        await ddl.put(_with_members(family, members, Mentions(ddl.catalog).classes(family.id)))
+        await ddl.put(_with_members(family, members, ReverseIndex(ddl.catalog).classes(family.id)))
     return "ALTER OPERATOR FAMILY"
 
 
@@ -120,7 +120,7 @@ def _without_member(ddl: Ddl, family: OperatorFamily, item: Node) -> OperatorFam
     member = next((one for one in family.members if one.slot == slot), None)
     if member is None:
         raise QueryError(f'{_shown(*slot)} does not exist in operator family "{family.name}"', "42704")
-    mentions = Mentions(ddl.catalog)
+    mentions = ReverseIndex(ddl.catalog)
     hashing = [one.id for one in mentions.classes(family.id) if hash_slot(one) == slot]
     user = ddl.catalog.objects.get(member.of_class) or next(iter(mentions.relations(*hashing)), None)
     if user is not None:

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.replication.journal import Cause, Definition, Rename
 from shardforge.sql.catalog.replication.publishing import Coverage, publications, sent_columns, with_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.replication.earlier_changes import (
+from shardforge.sql.ddl.replication.publication_history import (
     Departure,
     History,
     Publications,

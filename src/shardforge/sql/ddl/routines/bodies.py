@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.definitions import Definition, Node, parsed
-from shardforge.sql.bind.meanings import Meanings
+from shardforge.sql.bind.meanings import Resolutions
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.routines.compilation import compiled
-from shardforge.sql.routines.variables import Meaning
+from shardforge.sql.routines.variables import VariableResolver
 from shardforge.sql.stored.recording import Recording, written_out
 from shardforge.sql.stored.routines import source_of
 
@@ -27,9 +27,9 @@ def bound_statements(
     """Bind each statement of a body, and yield it with the environment that recorded how its names resolved."""
     body = compiled(routine, [parameter.type_oid for parameter in inputs(routine)], routine.result_type, environment)
     for fragment in body.statements:
-        node, own = parsed(fragment.text, definition or fragment.definition), environment.for_definition(Meanings())
+        node, own = parsed(fragment.text, definition or fragment.definition), environment.for_definition(Resolutions())
         own.parameter_types, own.text = [variable.type for variable in body.variables], ""
-        own.variables = Meaning(fragment.names, body.variables, {}, preferred="column")
+        own.variables = VariableResolver(fragment.names, body.variables, {}, preferred="column")
         bind_statement(node, own)
         yield node, own
 

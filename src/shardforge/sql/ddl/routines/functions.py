@@ -20,7 +20,7 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
-from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.catalog.snapshot import real_schema_name
@@ -90,7 +90,7 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
 def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     """Bind a parameter's default and return its stored text. Raises: 42P10, 42804."""
     scope = Scope(Shared(environment(ddl, keep_conversions=True)))
-    new = NewExpression(node, Place(None, type_oid if stores_bindings(ddl) else 0))
+    new = NewExpression(node, ExpressionContext(None, type_oid if stores_bindings(ddl) else 0))
     bound = bind_in(scope, new.node, "default")
     with scope.shared.within(*new.node.values()):
         made = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))

@@ -16,7 +16,7 @@ from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
-from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.kinds import unsupported_for
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import inputs
@@ -85,7 +85,7 @@ def _columns(table: Table, names: list[str]) -> tuple[int, ...]:
 
 def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str) -> str:
     """Bind a WHEN clause and return its stored text. Raises: 42P17 if it uses an unavailable OLD or NEW."""
-    new = NewExpression(node, Place(table, oids.BOOL, of_trigger=True))
+    new = NewExpression(node, ExpressionContext(table, oids.BOOL, of_trigger=True))
     bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, new.node, table)
     used = {shown[part.column][0] for part in nodes(bound) if isinstance(part, ColumnRef)}
     if used and not row:

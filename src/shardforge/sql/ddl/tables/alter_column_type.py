@@ -31,13 +31,13 @@ from shardforge.sql.ddl.backfill.by_rows import (
     evaluator,
     verify_virtual,
 )
-from shardforge.sql.ddl.backfill.conversion import Taken
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.backfill.row_conversion import CopiedColumn
 from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import names_column
 from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.expressions import retyped
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.exclusions import operators_again
@@ -132,7 +132,7 @@ def _names_in(node: object) -> Iterator[str]:
 
 def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
     value = evaluator(ddl, table, column.value)
-    return Taken(value) if column.assigned and is_convertible(column.old, column.new) else value
+    return CopiedColumn(value) if column.assigned and is_convertible(column.old, column.new) else value
 
 
 def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
@@ -165,7 +165,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
 def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
     """Raises: 0A000 if a definition depends on the column."""
     check_not_filtered(ddl, table, column)
-    mentions = Mentions(ddl.catalog)
+    mentions = ReverseIndex(ddl.catalog)
     check_no_policy(table, column.id, column.name, [other for other, _, _ in mentions.policies(table.id)])
     for relation, view in mentions.queries(table.id):
         if (table.id, column.id) in view.depends_on_columns:

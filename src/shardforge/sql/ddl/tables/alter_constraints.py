@@ -22,8 +22,8 @@ from shardforge.sql.ddl.backfill.by_rows import (
     verify_foreign_key,
     verify_not_null,
 )
-from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
+from shardforge.sql.ddl.backfill.row_conversion import copied_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.drop_index import forget_reference, remove_index
 from shardforge.sql.ddl.indexes.exclusions import add_exclusion

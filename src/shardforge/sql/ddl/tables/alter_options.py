@@ -15,8 +15,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
+from shardforge.sql.ddl.backfill.row_conversion import copied_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import refuse_virtual
 from shardforge.sql.ddl.names import schema_of

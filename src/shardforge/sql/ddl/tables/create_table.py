@@ -36,9 +36,9 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.inheritance import merge, read_parents, tell_parents, with_heritage
 from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
-from shardforge.sql.ddl.tables.own_names import finding
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
+from shardforge.sql.ddl.tables.self_references import finding
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.ddl.tables.text_orders import first_text_order, with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type

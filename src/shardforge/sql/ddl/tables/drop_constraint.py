@@ -17,7 +17,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.drop.statements import drop_users
 from shardforge.sql.ddl.indexes.drop_index import release_unique
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
@@ -53,7 +53,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
     """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint. Raises: 2BP01 under RESTRICT."""
     plan = DropPlan(parts={(index.constraint_oid, 0): what, (index.id, 0): f"index {index.name}"})
-    for relation, view in Mentions(ddl.catalog).queries(table.id) if index.is_primary_key else ():
+    for relation, view in ReverseIndex(ddl.catalog).queries(table.id) if index.is_primary_key else ():
         if view.bindings is not None:  # its bindings already record the dependency
             continue
         keys: set[int] = set()

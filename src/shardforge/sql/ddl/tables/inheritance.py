@@ -33,7 +33,7 @@ from shardforge.sql.ddl.tables.definition import (
 
 
 @dataclass(slots=True)
-class Heritage:
+class InheritedDefinitions:
     """The definitions that a new table inherits from its parents, by name."""
 
     parents: list[Table]
@@ -74,9 +74,9 @@ def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
         ddl.ctx.access.require_owner(found)
 
 
-def merge(ddl: Ddl, parents: list[Table], into: Definition) -> Heritage:
+def merge(ddl: Ddl, parents: list[Table], into: Definition) -> InheritedDefinitions:
     """Merge the parents' columns and CHECKs into a definition by name, ahead of its own."""
-    found = Heritage(parents)
+    found = InheritedDefinitions(parents)
     columns: dict[str, ColumnDefinition] = {}
     conflicts: dict[str, str] = {}
     for parent in parents:
@@ -140,7 +140,7 @@ def _merge_own(
     ddl: Ddl,
     columns: dict[str, ColumnDefinition],
     own: list[ColumnDefinition],
-    found: Heritage,
+    found: InheritedDefinitions,
     conflicts: dict[str, str],
 ) -> None:
     """Merge in the table's own columns. One that is also inherited keeps the inherited position."""
@@ -191,7 +191,7 @@ def _check_generated(ddl: Ddl, known: ColumnDefinition, own: ColumnDefinition, *
         raise QueryError(f'column "{own.name}" inherits from generated column but specifies {word}', "42611")
 
 
-def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: Heritage) -> None:
+def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: InheritedDefinitions) -> None:
     texts: dict[str, str] = {}
     for parent in parents:
         for check in parent.checks:
@@ -209,7 +209,7 @@ def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: Herit
     into.checks[:] = [*inherited, *own]
 
 
-async def with_heritage(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
+async def with_heritage(ddl: Ddl, table: Table, heritage: InheritedDefinitions) -> Table:
     """Return the new table with its inheritance metadata. Raises: 42710 if CHECKs with the same name differ."""
     for again in heritage.again:
         assert again.name is not None, "it has the name of a parent's CHECK"

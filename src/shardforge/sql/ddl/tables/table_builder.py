@@ -35,8 +35,8 @@ from shardforge.sql.ddl.tables.definition import (
     ForeignKeyDefinition,
     KeyDefinition,
 )
-from shardforge.sql.ddl.tables.own_names import finding
 from shardforge.sql.ddl.tables.partition_keys import check_referable, check_unique
+from shardforge.sql.ddl.tables.self_references import finding
 from shardforge.sql.ddl.tables.text_orders import (
     check_nondeterministic,
     new_semantics,

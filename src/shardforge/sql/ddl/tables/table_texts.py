@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.expressions.places import Place, with_expressions
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext, with_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 
@@ -11,7 +11,7 @@ from shardforge.sql.ddl.context import Ddl
 def retexted(ddl: Ddl, old: Table, new: Table, change: expressions.Change | None = None) -> Table:
     """Return `new` with its expressions rewritten to its column names, and with `change` applied to their nodes."""
 
-    def text(stored: str, place: Place) -> str:
+    def text(stored: str, place: ExpressionContext) -> str:
         if place.table is None:  # a default references no columns
             return stored
         return expressions.rewritten(ddl, old, new, stored, change, of_trigger=place.of_trigger, type_oid=place.type)

@@ -20,8 +20,8 @@ from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Routine, RowType, Table, View, fields_of
+from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.form import has_bindings, unpacked
-from shardforge.sql.catalog.expressions.places import expressions_of
 from shardforge.sql.catalog.expressions.uses import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.rules import Rule
@@ -30,7 +30,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, Row, evaluator
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.types import require_storable
@@ -96,7 +96,7 @@ def refuse_stored(ddl: Ddl, found: RowType) -> None:
     """Raise 0A000 if any table stores values of the type."""
     using = _using(ddl, found)
     what = "it" if isinstance(found, CompositeType) else "its row type"
-    for table in Mentions(ddl.catalog).tables(using):
+    for table in ReverseIndex(ddl.catalog).tables(using):
         used = [f"{table.name}.{column.name}" for column in _columns(table, using)]
         used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, using)]
         if used:
@@ -123,7 +123,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     """
     using = _using(ddl, found)
     types = types_of if isinstance(found, CompositeType) else row_types_of
-    mentions = Mentions(ddl.catalog)
+    mentions = ReverseIndex(ddl.catalog)
     named = mentions.relations(*using) if isinstance(found, CompositeType) else mentions.users(using)
     candidates = [table for table in named if isinstance(table, Table)]
     users = [table for table in candidates if table.id != found.id and types(table) & using]
@@ -216,7 +216,7 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
             (not has_bindings(text) and "ROW(" in text) or not using.isdisjoint(types_named(text))
         )
 
-    mentions, named = Mentions(ddl.catalog), [*using, *(table.id for table in tables)]
+    mentions, named = ReverseIndex(ddl.catalog), [*using, *(table.id for table in tables)]
     if isinstance(found, CompositeType):  # queries stored by 0.5.0 do not record the attributes they read
         yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
         yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))

@@ -25,7 +25,7 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import Mentions, field_types
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex, field_types
 from shardforge.sql.ddl.names import schema_or_temporary, split_name, strings
 from shardforge.sql.types.registry import type_by_oid, type_named
 
@@ -171,7 +171,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
 def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     """The composite types and row types of tables and views that have a field of one of these types, at any depth."""
     found: set[int] = set()
-    mentions = Mentions(ddl.catalog)
+    mentions = ReverseIndex(ddl.catalog)
     while types:
         more = {row.type_oid for row in mentions.composites(*types) if field_types(row) & types}
         more.update(row.type_oid for row in mentions.users(types) if field_types(row) & types)

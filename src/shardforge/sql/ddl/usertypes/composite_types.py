@@ -17,7 +17,7 @@ from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.drop.statements import drop_users
 from shardforge.sql.ddl.names import checked_name, missing, range_var
 from shardforge.sql.ddl.tables.definition import column_collation
@@ -107,7 +107,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
 
 def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> int:
     """Choose an unused attribute number. A type forgets dropped attributes, but definitions may still record them."""
-    known = (number for row in Mentions(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
+    known = (number for row in ReverseIndex(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
     return max((*known, *(column.id for column in (*found.columns, *columns))), default=0) + 1
 
 

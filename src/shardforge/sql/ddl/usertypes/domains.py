@@ -19,12 +19,12 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
-from shardforge.sql.catalog.expressions.places import VALUE, value_table
+from shardforge.sql.catalog.expressions.contexts import VALUE, value_table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import verify_condition
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
@@ -202,7 +202,7 @@ def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]
 
     `nested` means that the values are array elements or fields of a composite type.
     """
-    mentions, own, more = Mentions(ddl.catalog), set[int](), {domain.id}
+    mentions, own, more = ReverseIndex(ddl.catalog), set[int](), {domain.id}
     while more:
         own |= more
         more = {other.id for other in mentions.domains(*more) if other.parent & ~1 in more} - own

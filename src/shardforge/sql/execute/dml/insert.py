@@ -13,7 +13,7 @@ from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.context import BATCH_ROWS, PORTION_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
-from shardforge.sql.execute.dml.insert_locks import Foresight, InsertLocks
+from shardforge.sql.execute.dml.insert_locks import InsertLocks, KeyPredictor
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import PartitionedTarget, tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -194,7 +194,7 @@ class Insert(TableOperator):
         return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
 
     @cached_property
-    def foresight(self) -> Foresight | None:
+    def foresight(self) -> KeyPredictor | None:
         """Predicts the keys of an execution before it runs, if possible.
 
         The statement must be unable to wait for anything else, because later executions already hold their keys.
@@ -210,7 +210,7 @@ class Insert(TableOperator):
         key = {*writer.key_columns, *writer.primary.shard_key} - ({ROWID_COLUMN} if self._maker.numbered else set())
         if not key.issubset(statement.targets):
             return None
-        return Foresight(self._locks, single, self._maker.given, [writer.position[attnum] for attnum in key])
+        return KeyPredictor(self._locks, single, self._maker.given, [writer.position[attnum] for attnum in key])
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """Return the number of rows inserted or updated, and the RETURNING rows."""

@@ -129,7 +129,7 @@ def _joined(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
     return {key: wish for keys in each(proposed) for key, wish in keys.items()}
 
 
-class Foresight:
+class KeyPredictor:
     """Predicts, from its parameters, the keys that a single-row INSERT will lock."""
 
     def __init__(

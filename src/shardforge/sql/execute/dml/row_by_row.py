@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Rationed
+from shardforge.sql.execute.cursors import ALL_ROWS, BatchLimiter, Cursor
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.spilling.spools import KeySet
@@ -58,7 +58,7 @@ class RowByRow(Cursor):
         if self._source is None:
             if self._announced:
                 await change.begin(run)
-            self._source = Rationed(await change.open_source(run), singly=True)
+            self._source = BatchLimiter(await change.open_source(run), singly=True)
         while (candidates := await self._source.next(ALL_ROWS)) is not None:
             row = await self._lock(candidates[0], self._source)
             done, returned = (0, ()) if row is None else await change.change_row(row, run)

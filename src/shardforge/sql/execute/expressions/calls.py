@@ -17,7 +17,7 @@ from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles, offset_of
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation, implementation
-from shardforge.sql.functions.routines import Use, stored_routine, stored_set
+from shardforge.sql.functions.routines import CallSite, stored_routine, stored_set
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -36,7 +36,7 @@ def implementation_of(
     if proc >= FIRST_USER_OID:
         assert arg_types is not None, "a call has its types"
         assert result_type is not None, "a call has its types"
-        return stored_routine(Use(proc, arg_types, result_type))
+        return stored_routine(CallSite(proc, arg_types, result_type))
     row = pgdata.proc_by_oid(proc)
     assert row is not None, "the binder took the function from pg_proc"
     found = implementation(row, arg_types, result_type)
@@ -46,9 +46,9 @@ def implementation_of(
     return found
 
 
-def _use(call: tree.Call) -> Use:
+def _use(call: tree.Call) -> CallSite:
     types = tuple(map(_actual_type, call.args))
-    return Use(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
+    return CallSite(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
 
 def _actual_type(argument: tree.Expression) -> int:

@@ -14,7 +14,7 @@ from shardforge.errors import QueryError, too_deep
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree.sqljson import JsonResult
 from shardforge.sql.execute.expressions.core import Layout, compile_expression
-from shardforge.sql.functions.json.jsonpath_datetime import Moment, without_moment
+from shardforge.sql.functions.json.jsonpath_datetime import DateTimeItem, without_moment
 from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.functions.json.record import structured_value
 from shardforge.sql.types import oids
@@ -98,7 +98,7 @@ class Result:
             return format_tree(without_moment(item))
         if self._has_rules:  # PostgreSQL uses JSON syntax for such a domain, and SQL syntax for other types
             return without_moment(item)
-        if isinstance(item, Moment):
+        if isinstance(item, DateTimeItem):
             assert evaluator.context is not None, "SQL/JSON may use the time zone"
             return item.sql_text(evaluator.context.settings)
         return "ft"[item] if isinstance(item, bool) else item

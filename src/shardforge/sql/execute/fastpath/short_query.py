@@ -22,7 +22,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan import nodes
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Newest
 
@@ -43,7 +43,7 @@ class ShortQuery:
     def __init__(self, root: Operator, reads_one_key: bool) -> None:
         self._root = root
         self.reads_one_key = reads_one_key
-        self.way: str = ways.READ_BY_KEY if reads_one_key else ways.SHORT_QUERY
+        self.way: str = execution_paths.READ_BY_KEY if reads_one_key else execution_paths.SHORT_QUERY
         scan = root.first_scan()
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._executions_to_skip = 0

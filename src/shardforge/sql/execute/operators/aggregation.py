@@ -20,12 +20,12 @@ from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind.effects import CHANGES, has_effects, summary
 from shardforge.sql.execute.accumulators import ByRow, Growth, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Rationed, Staged
+from shardforge.sql.execute.cursors import ALL_ROWS, BatchLimiter, Cursor, Staged
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import project_function, row_function
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
-from shardforge.sql.execute.spilling.row_files import Parts
+from shardforge.sql.execute.spilling.row_files import HashPartitions
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.plan import nodes
 from shardforge.sql.types.registry import sort_key
@@ -62,7 +62,7 @@ class Aggregate(Operator):
 
     def open(self, run: Run) -> Cursor:
         source = self._source.open(run)  # with side effects, batching would change the order of the aggregates' calls
-        return _Aggregated(self, Rationed(source, singly=True) if self._has_changes else source, run)
+        return _Aggregated(self, BatchLimiter(source, singly=True) if self._has_changes else source, run)
 
     def masks(self, places: Sequence[int]) -> Row:
         """Return the values of GROUPING() for a grouping set."""
@@ -113,7 +113,7 @@ class _Groups:
         self._level: int = 0 if outer is None else outer._level + 1
         self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
         """Maps each key to (key values and carried values, one state per aggregate call)."""
-        self._later: Parts | None = None
+        self._later: HashPartitions | None = None
         """The spilled rows of groups that did not fit in memory."""
         self._all_wait = False
         """Whether the rows of in-memory groups are spilled too."""
@@ -257,7 +257,7 @@ class _Groups:
             return
         size = self._size + self._collected
         if self._later is None:
-            self._later = Parts(self._account.file(), self._level)
+            self._later = HashPartitions(self._account.file(), self._level)
             self._size_max = size + size // 8
         elif size > self._size_max and len(self._found) > 1:  # partitioning a single group gains nothing
             self._all_wait = True
@@ -275,7 +275,7 @@ class _Groups:
         if self._all_wait:
             yield from self._ended()
 
-    def _of_parts(self, later: Parts) -> Iterator[list[Row]]:
+    def _of_parts(self, later: HashPartitions) -> Iterator[list[Row]]:
         size, begun = self._size + self._collected, len(self._found)
         for part in later:
             with Account(self._run) as account:

@@ -26,7 +26,7 @@ from shardforge.scheduler.yielding import ROWS, each, parts, wait_here, yield_po
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
+from shardforge.sql.execute.cursors import BatchLimiter, Cursor, Pace
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
 from shardforge.sql.execute.expressions.keyed import may_equal
@@ -189,7 +189,7 @@ class Apply(Operator):
 class _Applied(Cursor):
     def __init__(self, apply: Apply, source: Cursor, run: Run) -> None:
         self._apply = apply
-        self._source = source if apply.once else Rationed(source, run.singly and apply.has_effects)
+        self._source = source if apply.once else BatchLimiter(source, run.singly and apply.has_effects)
         self._run = run
         self._pace = Pace()
         self._ahead = apply.subquery.correlated.read_ahead()
@@ -235,7 +235,7 @@ class _Applied(Cursor):
 
 
 class LazyApply(Operator):
-    """Appends a ticket to each source row. The `_Desk` in `run.subqueries[column]` evaluates the tickets."""
+    """Appends a ticket to each source row. The `_TicketEvaluator` in `run.subqueries[column]` evaluates the tickets."""
 
     def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
         super().__init__(node.columns)
@@ -258,9 +258,9 @@ class LazyApply(Operator):
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
-        desk: _Desk | None = run.subqueries.get(self)
+        desk: _TicketEvaluator | None = run.subqueries.get(self)
         if desk is None:
-            desk = run.subqueries[self] = _Desk(self)
+            desk = run.subqueries[self] = _TicketEvaluator(self)
         elif self.outer and not self.pure:
             desk.results.clear()
         run.subqueries[self.columns[-1]] = desk
@@ -268,10 +268,10 @@ class LazyApply(Operator):
 
 
 class _Ticketed(Cursor):
-    def __init__(self, apply: LazyApply, desk: _Desk, source: Cursor, run: Run) -> None:
+    def __init__(self, apply: LazyApply, desk: _TicketEvaluator, source: Cursor, run: Run) -> None:
         self._apply = apply
         self._desk = desk
-        self._source = Rationed(source) if apply.per_row else apply.as_needed(source, run)
+        self._source = BatchLimiter(source) if apply.per_row else apply.as_needed(source, run)
         self._run = run
         self._pace = Pace()
 
@@ -289,7 +289,7 @@ class _Ticketed(Cursor):
         self._source.close()
 
 
-class _Desk:
+class _TicketEvaluator:
     """Runs a subquery for each ticket that is evaluated, and prefetches for the tickets that are likely to follow."""
 
     def __init__(self, apply: LazyApply) -> None:

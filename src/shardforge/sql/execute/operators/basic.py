@@ -23,7 +23,7 @@ from shardforge.sql.bind.effects import COUNTED, has_effects, seen_by, summary
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, Staged, chunks, one_batch
+from shardforge.sql.execute.cursors import ALL_ROWS, BatchLimiter, Cursor, Listed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
     RowsFunction,
@@ -89,7 +89,7 @@ class Operator(ABC):
 
     def as_needed(self, source: Cursor, run: Run) -> Cursor:
         """Limit the source's batches to the goal, if processing a row that is never fetched would have side effects."""
-        return Rationed(source, run.singly) if run.stops and self.has_effects else source
+        return BatchLimiter(source, run.singly) if run.stops and self.has_effects else source
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Return all rows, charging their memory to `account`, or by default to the statement's account."""
@@ -285,7 +285,7 @@ class Project(Operator):
         source = self._source.open(run)
         if self._renames:
             return source
-        source = Rationed(source, singly=True) if run.singly and self._sees_changes else self.as_needed(source, run)
+        source = BatchLimiter(source, singly=True) if run.singly and self._sees_changes else self.as_needed(source, run)
         return _Projected(source, self._project, run)
 
 

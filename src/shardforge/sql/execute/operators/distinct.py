@@ -20,7 +20,7 @@ from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, row_key_function
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
-from shardforge.sql.execute.spilling.row_files import Parts
+from shardforge.sql.execute.spilling.row_files import HashPartitions
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 _NUMBER = itemgetter(0)
@@ -47,7 +47,7 @@ class _FirstRows:
         self._account = account
         self._keys = keys
         self._seen: MutableMapping[Any, None] = {}
-        self._later: Parts | None = None
+        self._later: HashPartitions | None = None
         self._level = level
 
     def of(self, rows: list[Any]) -> list[Any]:
@@ -66,7 +66,7 @@ class _FirstRows:
                 fresh.append(row)
         self._seen = roomy(seen)
         if not _has_room(self._account, new_keys):
-            self._later = Parts(self._account.file(), self._level)
+            self._later = HashPartitions(self._account.file(), self._level)
         return fresh
 
     def others(self) -> Iterator[list[Any]]:
@@ -218,8 +218,8 @@ class _Counted:
 
         After its row is returned, INTERSECT removes the key and EXCEPT adds it.
         """
-        self._rights: Parts | None = None
-        self._lefts: Parts | None = None
+        self._rights: HashPartitions | None = None
+        self._lefts: HashPartitions | None = None
 
     def count(self, keys: Sequence[Any]) -> None:
         """Count keys of the right side."""
@@ -242,8 +242,8 @@ class _Counted:
 
     def _divide(self) -> None:
         """Spill the counts, and send all further rows to disk."""
-        rights = self._rights = Parts(self._account.file(), self._level)
-        self._lefts = Parts(self._account.file(), self._level)
+        rights = self._rights = HashPartitions(self._account.file(), self._level)
+        self._lefts = HashPartitions(self._account.file(), self._level)
         keys = _as_often(self._counts)
         while some := list(islice(keys, BATCH_ROWS)):
             rights.add(some, some)

@@ -10,7 +10,7 @@ from shardforge.sql.bind import walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
+from shardforge.sql.execute.cursors import BatchLimiter, Cursor, Pace
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import Expectant, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import TableScanOperator
@@ -116,7 +116,7 @@ class _LookUps(Cursor):
 
     def __init__(self, join: IndexJoin, lefts: Cursor, run: Run) -> None:
         self._join = join
-        self._source = Rationed(lefts, run.singly and join.has_effects)
+        self._source = BatchLimiter(lefts, run.singly and join.has_effects)
         self._run = run
         self._left_pace = Pace()
         self._right_pace = Pace()
@@ -170,7 +170,7 @@ class _LookUps(Cursor):
             self._lefts, self._done = lefts[:1], 0
             right = join.right
             partners = pairs(reader, run, lefts[0], right.remote_filter(run), fetches=right.fetches)
-            self._partners = Rationed(partners, run.singly) if join.has_effects else partners
+            self._partners = BatchLimiter(partners, run.singly) if join.has_effects else partners
             return []
         run.exec.usage.of(reader.used).scans += len(lefts)
         if join.only_asks:

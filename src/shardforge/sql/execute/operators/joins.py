@@ -19,13 +19,13 @@ from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
+from shardforge.sql.execute.cursors import ALL_ROWS, BatchLimiter, Cursor, Listed, Pace, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.rows import join_keys_function, key_takes_room
 from shardforge.sql.execute.spilling.accounts import Account
-from shardforge.sql.execute.spilling.row_files import Parts, RowFile
+from shardforge.sql.execute.spilling.row_files import HashPartitions, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan.comparisons import without_relabel
@@ -266,10 +266,10 @@ class HashJoin(_Join):
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
         return _Hashed(self, lefts, run)
 
-    async def _build(self, run: Run, account: Account) -> tuple[Table, Parts | None]:
+    async def _build(self, run: Run, account: Account) -> tuple[Table, HashPartitions | None]:
         """Build the hash table from the right side, or partition that side on disk if it is too large."""
         table: Table = {}
-        divided: Parts | None = None
+        divided: HashPartitions | None = None
         source = self._right.open(run)
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
@@ -279,7 +279,7 @@ class HashJoin(_Join):
                 table = self._filled(table, batch, run, account)
                 yield_point()
                 if account.is_full:
-                    divided = Parts(account.file())
+                    divided = HashPartitions(account.file())
                     keyed = _keyed(table)
                     while some := list(islice(keyed, BATCH_ROWS)):
                         divided.add([key for key, _ in some], [row for _, row in some])
@@ -308,7 +308,7 @@ class HashJoin(_Join):
             wanted = {row[place] for found in table.values() for row in each(found)} if few else None
             self._left.narrow(run, ours, wanted)
 
-    def _part_by_part(self, lefts: Parts, rights: Parts, run: Run) -> Iterator[list[Row]]:
+    def _part_by_part(self, lefts: HashPartitions, rights: HashPartitions, run: Run) -> Iterator[list[Row]]:
         for left, right in zip(lefts, rights, strict=True):
             yield from self._on_disk(left, right, run)
 
@@ -388,8 +388,8 @@ class _Hashed(_Joining):
         self.ended = True
         return join._alone(table.values() if join._kind == "full" else (), self._met)
 
-    async def _divided(self, rights: Parts, account: Account) -> Iterator[list[Row]]:
-        lefts = Parts(account.file())
+    async def _divided(self, rights: HashPartitions, account: Account) -> Iterator[list[Row]]:
+        lefts = HashPartitions(account.file())
         while (batch := await self._lefts.next(ALL_ROWS)) is not None:
             lefts.add(self._join._left_keys(batch, self._run), batch)
         self._lefts.close()
@@ -496,7 +496,7 @@ class _Lateral(Cursor):
     def __init__(self, join: NestedLoop, subquery: Correlated, lefts: Cursor, run: Run) -> None:
         self._join = join
         self._subquery = subquery
-        self._source = Rationed(lefts)
+        self._source = BatchLimiter(lefts)
         self._run = run
         self._ahead = subquery.read_ahead()
         self._pace = Pace()

@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, TransactionError, serialization_failur
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.effects import CHANGES, summary
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.cursors import Cursor, Rationed
+from shardforge.sql.execute.cursors import BatchLimiter, Cursor
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.shared_keys import check_keys_unchanged
 from shardforge.sql.plan import nodes
@@ -159,7 +159,7 @@ class _Locked(Cursor):
 
     def __init__(self, operator: LockRows, source: Cursor, run: Run) -> None:
         self._operator = operator
-        self._source = Rationed(source)
+        self._source = BatchLimiter(source)
         self._run = run
         self._choices: Choices | None = run.memo.get(Choices)
         self._has_read_ahead = False
@@ -210,7 +210,7 @@ class _Resuming(Cursor):
         self._source = source
         self._places = places
         self._run = run
-        self._cursor = Rationed(source.open(run))
+        self._cursor = BatchLimiter(source.open(run))
         self._passed: set[Row] = set()
 
     async def next(self, goal: int) -> list[Row] | None:
@@ -222,7 +222,7 @@ class _Resuming(Cursor):
                 if self._operator.source_changes:  # the side effects of fetched rows cannot be undone
                     raise serialization_failure() from None
                 self._cursor.close()
-                self._cursor = Rationed(self._source.open(run))
+                self._cursor = BatchLimiter(self._source.open(run))
                 hidden = run.transaction.writes.hidden
                 run.transaction.begin_statement()
                 run.transaction.writes.hidden = hidden

@@ -28,9 +28,9 @@ from shardforge.sql.execute.remote_filter.terms import (
     REMOTE_FILTER_BYTES_MAX,
     WEIGHT_MAX,
     Owner,
-    Place,
     RemoteFilter,
     Term,
+    TermIndex,
 )
 from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
 from shardforge.sql.types.collation.orders import recorded
@@ -101,14 +101,14 @@ class _Terms:
         self.values: list[Any] = []
         self._attnum_of = attnum_of
         self._run = run
-        self._columns: dict[int, Place] = {}
+        self._columns: dict[int, TermIndex] = {}
 
     def add_conjunction(self, conditions: Sequence[Expression]) -> None:
         """Add the longest pushable prefix of the conditions, followed by their conjunction.
 
         Adds nothing if it is empty.
         """
-        parts: list[Place] = []
+        parts: list[TermIndex] = []
         for condition in takewhile(_may_be_prepared, conditions):
             before = len(self.terms), len(self.attnums), len(self.types)
             try:
@@ -122,11 +122,11 @@ class _Terms:
     def _cut(self, count: int, columns: int, values: int) -> None:
         del self.terms[count:], self.attnums[columns:], self.types[values:], self.values[values:]
 
-    def _add(self, term: Term) -> Place:
+    def _add(self, term: Term) -> TermIndex:
         self.terms.append(term)
         return len(self.terms) - 1
 
-    def _term(self, expression: Expression, depth: int) -> Place:
+    def _term(self, expression: Expression, depth: int) -> TermIndex:
         if not depth:
             raise _UnfitError
         if walk.references(expression).isdisjoint(self._attnum_of):
@@ -136,7 +136,7 @@ class _Terms:
             raise _UnfitError
         return self._add(make(self, expression, depth - 1))
 
-    def _all(self, expressions: Sequence[Expression], depth: int) -> list[Place]:
+    def _all(self, expressions: Sequence[Expression], depth: int) -> list[TermIndex]:
         return [self._term(expression, depth) for expression in expressions]
 
     # ---- row-independent terms -------------------------------------------------------------------
@@ -151,7 +151,7 @@ class _Terms:
         except DatabaseError as error:
             raise _UnfitError from error
 
-    def _value(self, value: Any, oid: int) -> Place:
+    def _value(self, value: Any, oid: int) -> TermIndex:
         if not _is_stored(oid):
             raise _UnfitError
         self.types.append(oid)
@@ -213,7 +213,7 @@ class _Terms:
         array = self._list(expression.array, depth)
         return terms.AnyOf(expression.proc, left, array, expression.use_or)
 
-    def _list(self, array: Expression, depth: int) -> Place:
+    def _list(self, array: Expression, depth: int) -> TermIndex:
         """Add an array, as a list of individual values if possible, so that an equality test is one set lookup."""
         if depth < 2:
             raise _UnfitError

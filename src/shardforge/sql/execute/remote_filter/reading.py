@@ -21,7 +21,7 @@ from shardforge.sql.catalog.keyspace import onward_function, owner_function
 from shardforge.sql.execute.expressions import compile_condition
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
-from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, Place, RemoteFilter, Term
+from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, RemoteFilter, Term, TermIndex
 from shardforge.sql.pgdata import proc_by_oid
 from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -111,7 +111,7 @@ class _Conditions:
             self._weights.append(weight)
         return self._made[-1]
 
-    def _all(self, places: Sequence[Place]) -> tuple[Expression, ...]:
+    def _all(self, places: Sequence[TermIndex]) -> tuple[Expression, ...]:
         return tuple([self._made[place] for place in places])
 
     def _expression(self, term: Term) -> Expression:
@@ -148,7 +148,7 @@ class _Conditions:
                 return tree.RowCompare(op, self._all(lefts), self._all(rights), pairs)
 
 
-def _places(term: Term) -> Sequence[Place]:
+def _places(term: Term) -> Sequence[TermIndex]:
     """Return the positions of a term's operands."""
     match term:
         case terms.Call(args=args) | terms.Logic(args=args) | terms.Coalesce(args=args):

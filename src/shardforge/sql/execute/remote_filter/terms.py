@@ -18,7 +18,7 @@ DEPTH_MAX = 64
 WEIGHT_MAX = 16_384
 """The maximum total number of terms, counting each as many times as it is evaluated per row."""
 
-type Place = int
+type TermIndex = int
 """The position of another term."""
 
 
@@ -38,14 +38,14 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """A call of a function or operator, identified by its pg_proc oid."""
 
     proc: int
-    args: Sequence[Place]
+    args: Sequence[TermIndex]
     oid: int
 
 
 class Relabel(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """A value reinterpreted as another type."""
 
-    arg: Place
+    arg: TermIndex
     oid: int
 
 
@@ -53,20 +53,20 @@ class Logic(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """A Boolean operation: "and", "or" or "not"."""
 
     op: str
-    args: Sequence[Place]
+    args: Sequence[TermIndex]
 
 
 class IsNull(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """IS [NOT] NULL."""
 
-    arg: Place
+    arg: TermIndex
     negated: bool
 
 
 class IsTruth(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """IS [NOT] TRUE, FALSE or UNKNOWN."""
 
-    arg: Place
+    arg: TermIndex
     test: str
     negated: bool
 
@@ -75,8 +75,8 @@ class Distinct(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """IS [NOT] DISTINCT FROM."""
 
     proc: int
-    left: Place
-    right: Place
+    left: TermIndex
+    right: TermIndex
     negated: bool
 
 
@@ -84,22 +84,22 @@ class AnyOf(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """left op ANY or ALL (array)."""
 
     proc: int
-    left: Place
-    array: Place
+    left: TermIndex
+    array: TermIndex
     use_or: bool
 
 
 class Items(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """An array of these elements."""
 
-    elements: Sequence[Place]
+    elements: Sequence[TermIndex]
     oid: int
 
 
 class Coalesce(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """The first argument that is not NULL."""
 
-    args: Sequence[Place]
+    args: Sequence[TermIndex]
     oid: int
 
 
@@ -107,15 +107,15 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """A row comparison such as (a, b) < (c, d), with the less-than and equality functions of each pair."""
 
     op: str
-    left: Sequence[Place]
-    right: Sequence[Place]
+    left: Sequence[TermIndex]
+    right: Sequence[TermIndex]
     procs: Sequence[tuple[int, int]]
 
 
 class Key(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """The sort key of a value under a recorded collation order."""
 
-    arg: Place
+    arg: TermIndex
     order: str
 
 

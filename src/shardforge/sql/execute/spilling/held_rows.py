@@ -30,7 +30,7 @@ class HeldRows(Spool):
         super().__init__(None)
         self.open_account = open_account
         self._lent = 0
-        """The number of `Stretch` views that can still be read."""
+        """The number of `HeldRowsView` views that can still be read."""
         self._closed = False
         self._freed = False
 
@@ -83,7 +83,7 @@ class HeldRows(Spool):
     def stretch(self, numbers: range, width: int | None) -> Sequence[Any]:
         """Return the rows with these numbers, cut to `width` columns: a list if small, and otherwise a lazy view."""
         if len(numbers) > (FEW_ROWS if self.on_disk else BATCH_ROWS):
-            return Stretch(self, numbers, width)
+            return HeldRowsView(self, numbers, width)
         return [row[:width] for rows in self.batches_at(numbers) for row in rows]
 
     def lend(self, readers: int) -> None:
@@ -93,7 +93,7 @@ class HeldRows(Spool):
             self._free()
 
     def close(self) -> None:
-        """Release the memory and the file once no `Stretch` needs them. The length stays valid."""
+        """Release the memory and the file once no `HeldRowsView` needs them. The length stays valid."""
         self._closed = True
         if not self._lent:
             self._free()
@@ -103,7 +103,7 @@ class HeldRows(Spool):
         super().close()
 
 
-class Stretch(Sequence[Any]):
+class HeldRowsView(Sequence[Any]):
     """A view of many rows of a cursor, which stays readable if the cursor is closed first. It must be closed too."""
 
     def __init__(self, rows: HeldRows, numbers: range, width: int | None) -> None:
@@ -135,10 +135,10 @@ class Stretch(Sequence[Any]):
 
 
 def batches_of(rows: Sequence[Any]) -> Iterable[Sequence[Any]]:
-    """Iterate in batches over rows that are a plain sequence, `HeldRows` or a `Stretch`."""
+    """Iterate in batches over rows that are a plain sequence, `HeldRows` or a `HeldRowsView`."""
     if type(rows) is HeldRows:
         return rows.batches_at(range(len(rows)))
-    return rows.batches() if type(rows) is Stretch else (rows,)
+    return rows.batches() if type(rows) is HeldRowsView else (rows,)
 
 
 def let_go(rows: Iterable[Any]) -> None:

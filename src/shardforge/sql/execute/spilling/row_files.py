@@ -107,7 +107,7 @@ class RowFile:
             yield list(self._waiting)
 
 
-class Parts:
+class HashPartitions:
     """Rows partitioned by the hash of a key, so that equal keys are in the same partition.
 
     `level` salts the hash, and increases each time a partition is partitioned again.

@@ -16,13 +16,13 @@ from shardforge.sql.catalog.guarded_functions import check_call
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
-from shardforge.telemetry.statement_metrics import Counted, Identity
+from shardforge.telemetry.statement_metrics import Identity, StatementStats
 
 _PLANNING: Final = (0, *[0.0] * 5)
 _BLOCKS_WAL_AND_JIT: Final = (*[0] * 10, *[0.0] * 4, 0, 0, Decimal(0), *[0, 0.0] * 4)
 
 
-def _counted(context: EvalContext) -> Counted:
+def _counted(context: EvalContext) -> StatementStats:
     return wait_here(context.session.statements.counted(context.session.may_watch))
 
 

@@ -16,7 +16,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.record import Column
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.routines import Use
+from shardforge.sql.functions.routines import CallSite
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import apply_typmod, input_function
 
@@ -37,7 +37,9 @@ def normal_rand(context: EvalContext, count: int, mean: float, deviation: float)
 def _rows(context: EvalContext, query: str, width: int) -> Iterator[Texts]:
     """Run a query that must return `width` columns. Raises: 22023, and any error of the query."""
     try:
-        found = context.session.routines.call(Use(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width))
+        found = context.session.routines.call(
+            CallSite(TEXT_ROWS, (oids.TEXT, oids.INT4), oids.TEXT_ARRAY), (query, width)
+        )
     except QueryError as error:
         if error.sqlstate != "42P10":
             raise

@@ -1,6 +1,6 @@
 """Dates and times in jsonpath: parsing them from strings, converting them to SQL values, and comparison.
 
-A `Moment` is a jsonpath item of any of the five date and time types.
+A `DateTimeItem` is a jsonpath item of any of the five date and time types.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMethod, compareDatetime).
 """
@@ -73,7 +73,7 @@ _SOURCES: Final = {
 """For each target kind, the kinds that can be converted to it."""
 
 
-class Moment(str):
+class DateTimeItem(str):
     """A jsonpath date or time item, whose string value is in ISO 8601 format.
 
     `micros` is the local time in microseconds since 2000, or since midnight for a time of day. `east` is the zone
@@ -101,20 +101,20 @@ class Moment(str):
 
 def without_moment(item: JsonTree) -> JsonTree:
     """Convert an item for storage in a document, where a date or time is a plain string."""
-    return str(item) if isinstance(item, Moment) else item
+    return str(item) if isinstance(item, DateTimeItem) else item
 
 
-def moment_of(oid: int, value: Any) -> Moment:
+def moment_of(oid: int, value: Any) -> DateTimeItem:
     """Convert an SQL value whose type is in `KINDS` to an item."""
     if oid == oids.TIMETZ:
         micros, west = value
         return _moment(micros, -west, dated=False, timed=True)
-    made = Moment(plain_text(oid)(STORED_TEXT, value))
+    made = DateTimeItem(plain_text(oid)(STORED_TEXT, value))
     made.kind, made.micros, made.east = KINDS[oid], value * USECS_PER_DAY if oid == oids.DATE else value, 0
     return made
 
 
-def moment(text: str, method: str = "datetime") -> Moment:
+def moment(text: str, method: str = "datetime") -> DateTimeItem:
     """Parse a date or time from a string. Raises: 22031."""
     for form in _FORMATS:
         found = form.fullmatch(text)
@@ -137,7 +137,7 @@ def _needs_zone(source: str, target: str) -> QueryError:
     )
 
 
-def converted(text: str, method: str, precision: Sequence[Decimal], context: EvalContext | None) -> Moment:
+def converted(text: str, method: str, precision: Sequence[Decimal], context: EvalContext | None) -> DateTimeItem:
     """Evaluate a method in `METHOD_KINDS`. Raises: 22031, and 0A000 if a required zone is missing."""
     if precision and precision[0] >= 2**31:
         message = f"time precision of jsonpath item method .{method}() is out of range for type integer"
@@ -162,7 +162,7 @@ def converted(text: str, method: str, precision: Sequence[Decimal], context: Eva
     return _moment(micros, east if zoned else None, dated=kind not in _OF_DAY, timed=kind != "date")
 
 
-def _made(parts: dict[str, str | None]) -> Moment | None:
+def _made(parts: dict[str, str | None]) -> DateTimeItem | None:
     """Build an item from the matched fields. Returns None if a field is out of range."""
     year, month, day, hour, minute, second, zone, zone_minute = (
         int(parts.get(name) or 0)
@@ -183,7 +183,7 @@ def _made(parts: dict[str, str | None]) -> Moment | None:
     return _moment(days * USECS_PER_DAY + micros, east if zoned else None, dated=dated, timed=timed)
 
 
-def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Moment:
+def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> DateTimeItem:
     days, of_day = divmod(micros, USECS_PER_DAY) if dated else (0, micros)
     year, month, day = date_of_julian(days + _JULIAN_OF_2000)
     texts = [f"{year if year > 0 else 1 - year:04}-{month:02}-{day:02}"] if dated else []
@@ -193,7 +193,7 @@ def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> Momen
         zone = "" if east is None else f"{'-' if east < 0 else '+'}{abs(east) // 3600:02}:{abs(east) // 60 % 60:02}"
         zone += f":{abs(east) % 60:02}" if east is not None and east % 60 else ""
         texts.append(clock + f".{fraction:06}".rstrip("0").rstrip(".") + zone)
-    made = Moment("T".join(texts) + " BC" * (year <= 0))
+    made = DateTimeItem("T".join(texts) + " BC" * (year <= 0))
     made.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
     made.micros, made.east = micros, east or 0
     return made
@@ -204,7 +204,7 @@ def has_zone(template: str) -> bool:
     return any(node.kind is NodeKind.FIELD and node.name in _OF_ZONES for node in each(parse_template(template)))
 
 
-def moment_by_template(text: str, template: str) -> Moment:
+def moment_by_template(text: str, template: str) -> DateTimeItem:
     """Parse a string with a template, whose fields determine the result's type. Raises: 22007, 22008."""
     for node in each(parse_template(_QUOTED.sub("", template))):
         if node.kind is not NodeKind.FIELD and node.text not in "-./,':; ":
@@ -224,7 +224,7 @@ def moment_by_template(text: str, template: str) -> Moment:
     return _moment(apply_precision(found.values.get("precision", 6), micros), found.offset, dated=dated, timed=timed)
 
 
-def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | None:
+def order_of(left: DateTimeItem, right: DateTimeItem, context: EvalContext | None) -> int | None:
     """Return -1, 0 or 1, or None for a time of day against a date. Raises: 0A000 if a zone is missing."""
     if (left.kind in _OF_DAY) != (right.kind in _OF_DAY):
         return None
@@ -236,7 +236,7 @@ def order_of(left: Moment, right: Moment, context: EvalContext | None) -> int | 
     return (first > second) - (first < second)
 
 
-def _moved(given: Moment, context: EvalContext | None) -> tuple[int, int]:
+def _moved(given: DateTimeItem, context: EvalContext | None) -> tuple[int, int]:
     """Return the sort key: the UTC time and, as a tiebreaker for times of day, the seconds west of UTC."""
     east = given.east
     if context is not None and not given.kind.endswith("tz"):

@@ -20,9 +20,9 @@ from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.binary import type_name
-from shardforge.sql.functions.json.binary_places import place_of
+from shardforge.sql.functions.json.binary_offsets import place_of
 from shardforge.sql.functions.json.jsonpath_datetime import (
-    Moment,
+    DateTimeItem,
     converted,
     moment,
     moment_by_template,
@@ -354,7 +354,7 @@ class Evaluator:
         assert isinstance(step.value, tuple), "a name and its arguments"
         name, args = step.value
         if name == "type":
-            yield item.type if isinstance(item, Moment) else type_name(item)
+            yield item.type if isinstance(item, DateTimeItem) else type_name(item)
         elif name == "size":
             yield from self.size(item)
         elif name == "double":
@@ -405,7 +405,7 @@ class Evaluator:
                     NON_NUMERIC,
                 )
             return item
-        if not isinstance(item, str) or isinstance(item, Moment):
+        if not isinstance(item, str) or isinstance(item, DateTimeItem):
             raise QueryError(
                 "jsonpath item method .double() can only be applied to a string or numeric value",
                 NON_NUMERIC,
@@ -513,7 +513,7 @@ def _or(a: Truth, b: Truth) -> Truth:
 
 
 def _is_string(item: JsonTree) -> TypeGuard[str]:
-    return isinstance(item, str) and not isinstance(item, Moment)
+    return isinstance(item, str) and not isinstance(item, DateTimeItem)
 
 
 def _starts_with(item: JsonTree, prefix: JsonTree) -> Truth:
@@ -530,7 +530,7 @@ def compare_items(operator: str, a: JsonTree, b: JsonTree, context: EvalContext 
         return operator == "!=" if a is None or b is None else None
     if isinstance(a, dict | list):
         return None
-    if isinstance(a, Moment) or isinstance(b, Moment):
-        order = order_of(a, b, context) if isinstance(a, Moment) and isinstance(b, Moment) else None
+    if isinstance(a, DateTimeItem) or isinstance(b, DateTimeItem):
+        order = order_of(a, b, context) if isinstance(a, DateTimeItem) and isinstance(b, DateTimeItem) else None
         return None if order is None else _HOLDS[operator](order, 0)
     return _HOLDS[operator](0, 0) if a is None else _HOLDS[operator](a, b)

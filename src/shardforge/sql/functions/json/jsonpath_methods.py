@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
-from shardforge.sql.functions.json.jsonpath_datetime import Moment
+from shardforge.sql.functions.json.jsonpath_datetime import DateTimeItem
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.json.tree_text import format_tree
@@ -33,7 +33,7 @@ def _invalid(method: str, text: str, oid: int) -> QueryError:
 def _text(method: str, item: JsonTree, kinds: str = "string or numeric") -> str:
     if isinstance(item, Decimal):
         return format_tree(item)
-    if not isinstance(item, str) or isinstance(item, Moment):
+    if not isinstance(item, str) or isinstance(item, DateTimeItem):
         raise _wrong_item(method, kinds)
     return item
 

@@ -1,6 +1,6 @@
 """Catalog information functions: name lookup, definitions, descriptions, visibility, sizes and privileges.
 
-Most of them only forward their arguments to `context.catalog` (`host.CatalogAnswers`).
+Most of them only forward their arguments to `context.catalog` (`host.CatalogLookups`).
 
 Source: PostgreSQL 15, chapter 9.26 of the manual and src/backend/utils/adt/{ruleutils,regproc,acl}.c.
 """
@@ -14,14 +14,14 @@ from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.host import CatalogAnswers, Sizes
+from shardforge.sql.functions.host import CatalogLookups, Sizes
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.registry import UNNAMED, find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
 
 
-def _forward(method: Callable[[CatalogAnswers], Callable[..., object]], *sources: str) -> None:
+def _forward(method: Callable[[CatalogLookups], Callable[..., object]], *sources: str) -> None:
     """Register functions that forward their arguments to a catalog method."""
 
     def ask(context: EvalContext, *args: object) -> object:
@@ -39,7 +39,7 @@ _forward(lambda catalog: catalog.regclass_in, "text_regclass")
 _ABSENT = ("42P01", "42704", "42883", "3F000", "42725")
 
 
-def _or_null(method: Callable[[CatalogAnswers], Callable[[str], int]]) -> Callable[[EvalContext, str], int | None]:
+def _or_null(method: Callable[[CatalogLookups], Callable[[str], int]]) -> Callable[[EvalContext, str], int | None]:
     """Wrap a catalog lookup method so that it returns NULL instead of raising if the name is not found."""
 
     def look_up(context: EvalContext, name: str) -> int | None:

@@ -13,7 +13,7 @@ from shardforge.sql.catalog.operator_classes import accepts
 from shardforge.sql.catalog.partitioning import HASH, PartitionBound, PartitionColumn, Partitioning, PartitionMap
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Function, implementation, implements
-from shardforge.sql.functions.routines import Use, stored_routine
+from shardforge.sql.functions.routines import CallSite, stored_routine
 from shardforge.sql.types import oids
 from shardforge.sql.types.hashes import PARTITION_SEED
 from shardforge.sql.types.registry import format_type
@@ -69,7 +69,7 @@ def _check_types(partitioning: Partitioning, types: Sequence[int]) -> None:
 def _hash(context: EvalContext, table: Table, part: PartitionColumn, value: Any) -> Any:
     if value is None:
         return None
-    use = Use(part.hash_function, (part.type_oid, oids.INT8), oids.INT8, hash_collation(table, part))
+    use = CallSite(part.hash_function, (part.type_oid, oids.INT8), oids.INT8, hash_collation(table, part))
     row = pgdata.proc_by_oid(use.oid)
     found = stored_routine(use) if row is None else implementation(row, use.arg_types)
     assert found is not None, "CREATE TABLE has checked it"

@@ -30,7 +30,7 @@ from shardforge.sql.types.textsearch import (
     POSITION_MAX,
     TOKENS_MAX,
     WEIGHTS,
-    Both,
+    BinaryOperator,
     Not,
     Query,
     TsVector,
@@ -286,7 +286,7 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
     tree, last = parts[0]
     for part, at in parts[1:]:
         yield_point()
-        tree = Both(op, tree, part, at - last if op == "<>" else 0)
+        tree = BinaryOperator(op, tree, part, at - last if op == "<>" else 0)
         last = at
     return tree
 
@@ -352,8 +352,8 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
         if alternative := _WEB_OR.match(text, at):
             at = alternative.end()
             found.append([])
-    every = [reduce(lambda left, right: Both("&", left, right), parts) for parts in found if parts]
-    return _finished(reduce(lambda left, right: Both("|", left, right), every) if every else None)
+    every = [reduce(lambda left, right: BinaryOperator("&", left, right), parts) for parts in found if parts]
+    return _finished(reduce(lambda left, right: BinaryOperator("|", left, right), every) if every else None)
 
 
 def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
@@ -385,7 +385,7 @@ def _combined(op: str) -> Callable[..., str]:
                 f"distance in phrase operator must be an integer value between zero and {POSITION_MAX} inclusive",
                 "22023",
             )
-        return format_query(Both(op, one, other, distance if op == "<>" else 0))
+        return format_query(BinaryOperator(op, one, other, distance if op == "<>" else 0))
 
     return combine
 

@@ -18,7 +18,7 @@ from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
-from shardforge.sql.types.textsearch import POSITION_MAX, Both, Not, Query, TsVector, Word, parse_query
+from shardforge.sql.types.textsearch import POSITION_MAX, BinaryOperator, Not, Query, TsVector, Word, parse_query
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.lexemes import entries_of
 
@@ -246,7 +246,7 @@ def rank(weights: Array | None, vector: TsVector, query: str, method: int = 0) -
     if not vector or tree is None:
         return 0.0
     words = _one_for_each_lexeme(query)
-    together = isinstance(tree, Both) and tree.op != "|" and len(words) > 1
+    together = isinstance(tree, BinaryOperator) and tree.op != "|" and len(words) > 1
     found = _rank_together(words, vector, given) if together else _rank_any(words, vector, given)
     return _normalized(found, vector, method, single, base=math.log(2.0))
 

@@ -9,7 +9,16 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.textsearch import Both, Not, Query, Word, format_query, operator_key, parse_query, word_key
+from shardforge.sql.types.textsearch import (
+    BinaryOperator,
+    Not,
+    Query,
+    Word,
+    format_query,
+    operator_key,
+    parse_query,
+    word_key,
+)
 
 _FLAT: Final = ("&", "|")
 
@@ -64,7 +73,7 @@ def _query(node: _Node) -> Query:
     if node.op == "!":
         return Not(right)
     for left in (*others[:1], *reversed(others[1:])):
-        right = Both(node.op, left, right, node.distance)
+        right = BinaryOperator(node.op, left, right, node.distance)
     return right
 
 

@@ -21,7 +21,7 @@ from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.barriers import cleared
 from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discreet
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.joins.graph import Input
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Relation, free_columns, may_be_narrowed
@@ -33,7 +33,7 @@ from shardforge.sql.plan.paths.scans import LookUp, look_up
 from shardforge.sql.plan.rules.equalities import equalities
 from shardforge.sql.plan.rules.pushdown import push_into
 
-_ONE: Final = Want(rows=1.0)
+_ONE: Final = Requirements(rows=1.0)
 _RERUN_MAX: Final = 200.0
 """An input up to this cost may be read in full for each left row."""
 _PASSING_MIN: Final = 0.001
@@ -93,7 +93,7 @@ class Step:
             if self._kind == "inner" and left.rows < self._whole.rows and not self._item.waits:
                 yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, self._rows(left))
 
-    def again(self, left: Node, want: Want) -> Iterator[Node]:
+    def again(self, left: Node, want: Requirements) -> Iterator[Node]:
         """Yield a join that reruns the input's plan for each left row, with the join conditions pushed into it."""
         relation = self._item.relation
         if self._kind == "full" or "join_lookups" in self._context.off or self._context.hurried:

@@ -16,7 +16,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import costs, steps
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.joins import leads
 from shardforge.sql.plan.joins.effects import order_by_effects
 from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
@@ -38,7 +38,7 @@ class _Partial(NamedTuple):
     """Whether it has the requested order, or has a single row so that a later input can still provide the order."""
 
 
-def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
+def plan_join(context: PlanContext, join: tree.Join, want: Requirements) -> Node:
     """Find the best plan for a join tree."""
     if join.kind == "right":
         join = replace(join, kind="left", left=join.right, right=join.left)
@@ -68,7 +68,7 @@ def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
 class _Search:
     """The search over one graph. `share` is the fraction of the result rows that will be read."""
 
-    def __init__(self, context: PlanContext, graph: Graph, want: Want, share: float) -> None:
+    def __init__(self, context: PlanContext, graph: Graph, want: Requirements, share: float) -> None:
         self._context, self._graph, self._want, self._share = context, graph, want, share
         self._fixed = fixed_columns(graph.inputs)
         self._steps: dict[tuple[int, tuple[int, ...]], Step] = {}
@@ -122,17 +122,19 @@ class _Search:
         """The plans of the input that a join begins with."""
         context, rows = self._context, max(whole.rows * self._share, 1.0) if self._want.few else ALL.rows
         if not self._want.order:
-            yield replace(context.build(item.relation, Want(rows=rows)) if rows < whole.rows else whole, order=0)
+            yield replace(
+                context.build(item.relation, Requirements(rows=rows)) if rows < whole.rows else whole, order=0
+            )
             return
         keys = self._keys_over(item.columns)
         if steps.is_single(whole):
             yield replace(whole, order=0)
         elif keys and (self._want.few or keys == self._want.order):
-            want = Want(keys, rows)
+            want = Requirements(keys, rows)
             if may_give_order(context, item.relation, want) and (ordered := context.build(item.relation, want)).order:
                 yield ordered
             elif self._want.few:  # sort it first, so that only its first rows are joined
-                yield steps.in_order(context.estimates, replace(whole, order=0), Want(keys))
+                yield steps.in_order(context.estimates, replace(whole, order=0), Requirements(keys))
 
     def _keys_over(self, columns: frozenset[ColumnId]) -> tuple[tree.SortKey, ...]:
         """Return the longest prefix of the requested order that references only these columns."""
@@ -167,7 +169,7 @@ class _Search:
         yield from filter(steps.is_single, step.ways(left, in_order=True))
         keys = self._keys_over(item.columns | frozenset(left.columns))
         if keys and item.kind == "inner" and not item.lateral:
-            yield from (node for node in step.again(left, Want(keys, self._want.rows)) if node.order)
+            yield from (node for node in step.again(left, Requirements(keys, self._want.rows)) if node.order)
 
     def _due(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
         """Return the conditions that can be evaluated once input `number` is added to the inputs `there`."""

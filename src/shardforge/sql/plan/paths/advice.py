@@ -15,8 +15,8 @@ from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import Want
-from shardforge.sql.plan.paths.terms import Places, terms_of
+from shardforge.sql.plan.costs import Requirements
+from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 
 _ROWS_MIN: Final = 2000.0
 """A scan of fewer rows takes about a millisecond."""
@@ -27,7 +27,12 @@ _OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>
 
 
 def advice_for(
-    context: PlanContext, places: Places, conditions: Sequence[Expression], want: Want, read: float, loops: float = 1.0
+    context: PlanContext,
+    places: KeyColumns,
+    conditions: Sequence[Expression],
+    want: Requirements,
+    read: float,
+    loops: float = 1.0,
 ) -> tuple[str, ...]:
     """Return the keys of an index that would read far fewer than `read` rows in `loops` scans, or () if there is none.
 
@@ -38,7 +43,7 @@ def advice_for(
     table = places.scan.table
     names = {column.id: _quoted(column.name) for column in table.columns if can_be_key(column.type_oid)}
     if computed := _computed_keys(places, conditions):
-        places = Places(places.scan, context.catalog)  # the planner must not find indexes that do not exist
+        places = KeyColumns(places.scan, context.catalog)  # the planner must not find indexes that do not exist
         names |= {places.add(part).number: f"({part.expression})" for part in computed}
     terms = [term for term in terms_of(places, conditions) if term.place in names]
     taken = [term for term in terms if term.strategy == EQUAL]
@@ -61,11 +66,11 @@ def advice_for(
     return tuple([names[place] + way for place, way in columns.items()])
 
 
-def _keys_of(index: Index, places: Places) -> list[int]:
+def _keys_of(index: Index, places: KeyColumns) -> list[int]:
     return [part.column_id or place for part, place in zip(index.columns, places.of_index(index), strict=True)]
 
 
-def _computed_keys(places: Places, conditions: Sequence[Expression]) -> list[IndexColumn]:
+def _computed_keys(places: KeyColumns, conditions: Sequence[Expression]) -> list[IndexColumn]:
     """Return the expressions over the scan's columns in equalities. Each is bound again like an index expression."""
     equalities = [one for one in map(as_comparison, conditions) if one is not None and one.strategy == EQUAL]
     sides = [side for one in equalities for side in (one.left, one.right) if isinstance(side, tree.Call)]

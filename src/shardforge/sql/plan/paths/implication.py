@@ -26,7 +26,7 @@ from shardforge.sql.plan.comparisons import (
 from shardforge.sql.plan.estimate import listed_values
 from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.logical import rejects_null, substitute
-from shardforge.sql.plan.paths.terms import Places, terms_of
+from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import value_key
 
@@ -36,7 +36,7 @@ _ARMS_MAX: Final = 100
 _UNKNOWN: Final = object()
 
 
-def guard_for(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Expression:
+def guard_for(places: KeyColumns, predicate: Expression, conditions: Sequence[Expression]) -> Expression:
     """Return the guard under which `conditions` imply `predicate`: TRUE, FALSE, or a row-independent expression."""
     yield_point()
     if predicate in conditions:
@@ -46,7 +46,7 @@ def guard_for(places: Places, predicate: Expression, conditions: Sequence[Expres
     return joined("or", _ways(places, predicate, conditions))
 
 
-def _ways(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
+def _ways(places: KeyColumns, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
     match predicate:
         case tree.BoolOp(op="or", args=args):
             yield from (guard_for(places, arm, conditions) for arm in args)
@@ -60,7 +60,7 @@ def _ways(places: Places, predicate: Expression, conditions: Sequence[Expression
             yield joined("and", (guard_for(places, predicate, walk.conjuncts(arm)) for arm in arms))
 
 
-def _by_values(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
+def _by_values(places: KeyColumns, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
     """Yield guards for a single-column predicate, by substituting the values that the conditions allow."""
     columns = walk.references(predicate)
     attnums = dict(places.scan.columns)

@@ -32,7 +32,7 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_accesses, is_bound
 from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
 from shardforge.sql.plan.paths.shapes import Edge
-from shardforge.sql.plan.paths.terms import Places, Term, guard_before, may_fail, terms_of
+from shardforge.sql.plan.paths.terms import KeyColumns, Term, guard_before, may_fail, terms_of
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types.collation.orders import recorded
 
@@ -85,15 +85,15 @@ class KnownPaths:
     """
 
     def __init__(self) -> None:
-        self._places: dict[tuple[int, int], Places] = {}
+        self._places: dict[tuple[int, int], KeyColumns] = {}
         self._paths: dict[tuple[int, ...], tuple[Sequence[Path], float, tuple[Expression, ...]]] = {}
 
-    def places(self, scan: tree.Scan, catalog: CatalogSnapshot) -> Places:
-        """Return the cached `Places` of a scan."""
+    def places(self, scan: tree.Scan, catalog: CatalogSnapshot) -> KeyColumns:
+        """Return the cached `KeyColumns` of a scan."""
         key = id(scan.table), id(scan.columns)
         known = self._places.get(key)
         if known is None:
-            known = self._places[key] = Places(scan, catalog)
+            known = self._places[key] = KeyColumns(scan, catalog)
         return known
 
     def of(
@@ -111,7 +111,7 @@ class KnownPaths:
         return known[:2]
 
 
-def _paths_of(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> list[Path]:
+def _paths_of(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> list[Path]:
     """Enumerate all paths to the rows that satisfy the conditions. The first is the full table scan.
 
     An index that no condition narrows is included too, because it may provide an order.
@@ -145,7 +145,7 @@ def _within_row_keys(paths: list[Path]) -> list[Path]:
     ]
 
 
-def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
+def _index_paths(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     scan = places.scan
     terms = terms_of(places, conditions)
     sure = [term for term in terms if term.guard is None]
@@ -179,7 +179,7 @@ class _IndexPaths:
     def __init__(
         self,
         context: PlanContext,
-        places: Places,
+        places: KeyColumns,
         index: Index,
         guard: Expression,
         predicate: Expression,
@@ -352,7 +352,7 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
     return [single[attnum] for attnum in space.shard_key] if known else None
 
 
-def _unions(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
+def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     """Yield an index union for each OR whose arms can all use an index."""
     plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_BESIDE_ARMS_MAX]
     for condition in [one for one in conditions if 1 < len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
@@ -389,7 +389,7 @@ def readable(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
     return is_whole and index.is_usable and not is_stale(catalog, table, index)
 
 
-def is_covered(places: Places, access: Access, attnums: Sequence[int]) -> bool:
+def is_covered(places: KeyColumns, access: Access, attnums: Sequence[int]) -> bool:
     """Whether these columns can be decoded from the index entries, so that no row has to be fetched."""
     if access.index.primary or access.searches:
         return False

@@ -25,7 +25,7 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.terms import Places
+from shardforge.sql.plan.paths.terms import KeyColumns
 
 SEEKS: Final = 3
 """The assumed number of seeks per search condition."""
@@ -33,7 +33,7 @@ _BOUNDS: Final = {LESS: "<", LESS_EQUAL: "<=", GREATER_EQUAL: ">=", GREATER: ">"
 _SIGNS: Final = {EQUAL: "=", **_BOUNDS}
 
 
-def inverted_accesses(places: Places, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
+def inverted_accesses(places: KeyColumns, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
     """Yield one access for all term searches, and one for the bounds on each column.
 
     Bounds may match most rows. Combined with another search, all their entries would be read for little gain.
@@ -61,7 +61,7 @@ def _access(index: Index, searches: Sequence[Search], seeks: int) -> Access:
 
 
 def _searches(
-    places: Places, part: IndexColumn, number: int, name: str, type_oid: int, condition: Expression
+    places: KeyColumns, part: IndexColumn, number: int, name: str, type_oid: int, condition: Expression
 ) -> Iterator[Search]:
     match condition:
         case tree.Call(proc=proc, args=(left, right)):
@@ -93,7 +93,7 @@ def _sign(proc: int, types: Sequence[int], type_oid: int) -> str:
     return _SIGNS[strategy] if strategy and all(same_key(type_oid, oid) for oid in types) else ""
 
 
-def _is_indexed(places: Places, part: IndexColumn, expression: Expression) -> bool:
+def _is_indexed(places: KeyColumns, part: IndexColumn, expression: Expression) -> bool:
     plain = without_relabel(expression)
     if part.expression is None:
         return isinstance(plain, tree.ColumnRef) and dict(places.scan.columns).get(plain.column) == part.column_id

@@ -22,7 +22,7 @@ from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for
 from shardforge.sql.plan.paths.indexed import numbered, over_scan, stored
-from shardforge.sql.plan.paths.terms import Places
+from shardforge.sql.plan.paths.terms import KeyColumns
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
@@ -274,7 +274,7 @@ def _guard(
     columns = tuple(zip(scan.columns, scan.attnums, strict=True))
     relation = tree.Scan(table=scan.table, alias=scan.alias, columns=columns)
     predicate = over_scan(relation, index.predicate, catalog)
-    return FALSE if predicate is None else guard_for(Places(relation, catalog), predicate, conditions)
+    return FALSE if predicate is None else guard_for(KeyColumns(relation, catalog), predicate, conditions)
 
 
 def _bounds(

@@ -10,11 +10,13 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import EQUAL
-from shardforge.sql.plan.paths.terms import Places, Term, keys_are_ordered
+from shardforge.sql.plan.paths.terms import KeyColumns, Term, keys_are_ordered
 from shardforge.sql.types.collation.orders import recorded
 
 
-def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]) -> tuple[Access, int]:
+def ordered(
+    places: KeyColumns, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]
+) -> tuple[Access, int]:
     """Choose the scan direction. Returns the access and the number of leading `keys` by which its rows are sorted."""
     if access.single:
         return access, len(keys)

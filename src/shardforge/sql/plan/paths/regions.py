@@ -17,7 +17,7 @@ from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.catalog.regions.stretches import Relation
 from shardforge.sql.plan.accesses import Region
 from shardforge.sql.plan.estimate import Estimates
-from shardforge.sql.plan.paths.terms import Places
+from shardforge.sql.plan.paths.terms import KeyColumns
 
 _Sides = tuple[Relation | None, Relation | None]
 """The relation that a function asserts for its first argument, and the one for its second."""
@@ -57,7 +57,7 @@ def _sides_of(proc: int) -> _Sides:
     return (None, None) if row is None else _BY_SOURCE.get(row.prosrc, (None, None))
 
 
-def _regions(places: Places, conditions: Sequence[Expression]) -> Iterator[tuple[Expression, Region]]:
+def _regions(places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[tuple[Expression, Region]]:
     """Yield each operand that a condition restricts to a region, with that region."""
     for condition in conditions:
         match condition:
@@ -70,14 +70,14 @@ def _regions(places: Places, conditions: Sequence[Expression]) -> Iterator[tuple
                     yield left, Region(relation, array, condition, many=True)
 
 
-def regions_of(places: Places, number: int, conditions: Sequence[Expression]) -> Iterator[Region]:
+def regions_of(places: KeyColumns, number: int, conditions: Sequence[Expression]) -> Iterator[Region]:
     """Yield the regions to which the conditions restrict the key column `number`."""
     for own, region in _regions(places, conditions):
         if (place := places.of(own)) is not None and place.number == number:
             yield region
 
 
-def ctid_regions(places: Places, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Region]:
+def ctid_regions(places: KeyColumns, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Region]:
     """Yield the regions of the primary index that conditions on ctid select."""
     scan = places.scan
     ctid = next((column for column, attnum in scan.columns if attnum in CTID_COLUMNS), None)

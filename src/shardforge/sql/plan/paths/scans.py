@@ -19,7 +19,7 @@ from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.logical import Relation
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
@@ -28,7 +28,7 @@ from shardforge.sql.plan.paths.indexes import Path, is_covered
 from shardforge.sql.plan.paths.inverted import is_bound
 from shardforge.sql.plan.paths.order import ordered
 from shardforge.sql.plan.paths.partitions import narrowed
-from shardforge.sql.plan.paths.terms import Places, terms_of
+from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 
 RIVALS_MAX: Final = 2
 _PACE: Final = 2.0
@@ -39,7 +39,7 @@ _BRANCHES_MAX: Final = 4
 _ROW_KEY: Final = 0
 
 
-def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expression], want: Want) -> Node:
+def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expression], want: Requirements) -> Node:
     """Plan a scan for the rows of a table that satisfy the conditions."""
     known = narrowed(scan, conditions, context.catalog)
     if known is None:
@@ -53,7 +53,7 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
     order = want.order if any(node.order for node in (plan, *(node for _, node in guarded))) else ()
 
     def finished(node: Node) -> Node:
-        return steps.in_order(context.estimates, node, Want(order, want.rows))
+        return steps.in_order(context.estimates, node, Requirements(order, want.rows))
 
     taken = want.rows if order == want.order else ALL.rows
     whole, asked = finished(plan), _asked_by(plan)
@@ -73,7 +73,7 @@ def _asked_by(node: Node) -> set[int]:
     return {id(condition) for scan in scans for condition in scan.access.asked}
 
 
-def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool:
+def may_give_order(context: PlanContext, relation: Relation, want: Requirements) -> bool:
     """Return False for a table if no path provides any of the order, so that planning for it would be wasted."""
     scan, conditions = relation, []
     if isinstance(relation, tree.Filter):
@@ -86,7 +86,7 @@ def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool
     return has_optional or any(reader.walks(reader.paths, want))
 
 
-def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tuple[Expression, Node]]:
+def _guarded(context: PlanContext, reader: _Reader, want: Requirements) -> Iterator[tuple[Expression, Node]]:
     """Yield the plans that are valid only for some parameter values, each with its guard."""
     guards: list[Expression] = []
     for path in reader.paths:
@@ -100,7 +100,7 @@ def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tupl
         yield guard, _Reader(context, reader.scan, conditions).plan(TRUE, want)
 
 
-def _is_indexed(places: Places, conditions: Sequence[Expression]) -> bool:
+def _is_indexed(places: KeyColumns, conditions: Sequence[Expression]) -> bool:
     """Whether some index has an expression, or a column that the conditions reference."""
     used = walk.references(tuple(conditions))
     attnums = {0, *(attnum for column, attnum in places.scan.columns if column in used)}
@@ -167,7 +167,7 @@ class _Reader:
             ordered=order > 0,
         )
 
-    def plan(self, guard: Expression, want: Want) -> Node:
+    def plan(self, guard: Expression, want: Requirements) -> Node:
         """Build the plan for the executions in which `guard` is true."""
         paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
         narrow = [path for path in paths if path.used]
@@ -189,11 +189,11 @@ class _Reader:
             return self._race(paths[0], self.scan_by(paths[0]), [path, *rivals], want)
         return self._race(path, best, rivals, want) if rivals else best
 
-    def _cost(self, node: Node, want: Want) -> float:
+    def _cost(self, node: Node, want: Requirements) -> float:
         estimates = self._context.estimates
         return cost_of_first(steps.in_order(estimates, node, want) if node.order else node, want.rows)
 
-    def walks(self, paths: Sequence[Path], want: Want) -> Iterator[tuple[Path, int]]:
+    def walks(self, paths: Sequence[Path], want: Requirements) -> Iterator[tuple[Path, int]]:
         """Yield the paths that provide a prefix of the requested order, each with the length of that prefix."""
         terms = terms_of(self.places, self.conditions)
         for path in paths if "index_order" not in self._context.off else ():
@@ -201,7 +201,7 @@ class _Reader:
             if given == len(want.order) or (given and want.few):
                 yield replace(path, access=access), given
 
-    def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Want) -> Node:
+    def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Requirements) -> Node:
         """Combine the chosen scan with the rivals that execution may switch to. All yield the same columns."""
         context, scan = self._context, self.scan
         key = next((column for column, attnum in scan.columns if attnum == _ROW_KEY), None)
@@ -214,7 +214,7 @@ class _Reader:
         reader = copy(self)
         reader.scan = replace(scan, passed=None if scan.passed is None else passed)
         first = replace(reader.scan_by(path, chosen.order), advice=chosen.advice)
-        plans = [steps.in_order(context.estimates, reader.scan_by(rival), Want(keys)) for rival in rivals]
+        plans = [steps.in_order(context.estimates, reader.scan_by(rival), Requirements(keys)) for rival in rivals]
         taken = steps.rows_to_read(context.estimates, first, want)
         each = max(first.cost / path.entries, costs.ROW)  # cost per row of the scan
         each = min(each, costs.ENTRY + costs.FETCH + costs.evaluation(self.conditions))

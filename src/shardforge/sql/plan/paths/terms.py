@@ -86,7 +86,7 @@ class Term:
         return is_available(order) if self.strategy == EQUAL else recorded(self.order) == order
 
 
-class Place(NamedTuple):
+class KeyColumn(NamedTuple):
     """A column (by attnum) or an index expression (by a negative number), with the type of its keys."""
 
     number: int
@@ -94,14 +94,14 @@ class Place(NamedTuple):
 
 
 class IndexKeys(NamedTuple):
-    """An index's key space, the key columns that can bound a span, and the `Place.number` of each."""
+    """An index's key space, the key columns that can bound a span, and the `KeyColumn.number` of each."""
 
     space: IndexSpace
     parts: tuple[IndexColumn, ...]
     numbers: list[int]
 
 
-class Places:
+class KeyColumns:
     """Numbers the columns and index expressions of one scan, and caches the terms of conditions and the index keys."""
 
     def __init__(self, scan: tree.Scan, catalog: CatalogSnapshot | None = None) -> None:
@@ -110,9 +110,9 @@ class Places:
         self.own = frozenset(column for column, _ in scan.columns)
         self.never_null = {column.id for column in scan.table.columns if column.never_stores_null}
         types = {column.id: column.type_oid for column in scan.table.columns}
-        self._columns = {column: Place(attnum, types[attnum]) for column, attnum in scan.columns if attnum > 0}
-        self._computed: dict[IndexColumn, Place] = {}
-        self._expressions: list[tuple[Expression, Place]] = []
+        self._columns = {column: KeyColumn(attnum, types[attnum]) for column, attnum in scan.columns if attnum > 0}
+        self._computed: dict[IndexColumn, KeyColumn] = {}
+        self._expressions: list[tuple[Expression, KeyColumn]] = []
         self._terms: dict[int, tuple[Expression, list[Term]]] = {}
         """Keyed by the id() of the condition, which the entry keeps alive so that the id cannot be reused."""
         self._keys: dict[int, IndexKeys] = {}
@@ -121,8 +121,8 @@ class Places:
                 if part.expression is not None or part.sort_keys:
                     self.add(part)
 
-    def add(self, part: IndexColumn) -> Place:
-        """Register the value that an index column computes, and return its `Place`."""
+    def add(self, part: IndexColumn) -> KeyColumn:
+        """Register the value that an index column computes, and return its `KeyColumn`."""
         expression = None if part.expression is None else over_scan(self.scan, part.expression, self.catalog)
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
@@ -130,14 +130,14 @@ class Places:
             named = unrecorded(order) if is_current(order) else order
             expression = tree.CollationKey(tree.ColumnRef(column, 0), named) if column else None
         new = self._same_column(expression) if isinstance(expression, tree.Relabel) else None
-        new = new or Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
+        new = new or KeyColumn(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
         if expression is not None:
             self._expressions.append((expression, place))
         return place
 
     def of_index(self, index: Index) -> list[int]:
-        """Return the `Place.number` of each column of an index."""
+        """Return the `KeyColumn.number` of each column of an index."""
         return self._of_parts(index.columns)
 
     def keys_of(self, index: Index) -> IndexKeys:
@@ -160,7 +160,7 @@ class Places:
     def _of_parts(self, parts: Sequence[IndexColumn]) -> list[int]:
         return [self._computed[part].number if part in self._computed else part.column_id for part in parts]
 
-    def of(self, expression: Expression) -> Place | None:
+    def of(self, expression: Expression) -> KeyColumn | None:
         """Return the column or index expression that an expression matches, if any."""
         if (own := self._same_column(expression)) is not None:
             return own
@@ -171,18 +171,18 @@ class Places:
             plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.order)
         return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
 
-    def _same_column(self, expression: Expression) -> Place | None:
+    def _same_column(self, expression: Expression) -> KeyColumn | None:
         """Return the column that an expression is, unless a cast changes its keys, as that from citext to text does."""
         plain = without_relabel(expression)
         own = self._columns.get(plain.column) if isinstance(plain, tree.ColumnRef) else None
         return own if own is not None and (plain is expression or same_key(own.type, expression.type)) else None
 
-    def keyed(self, expression: Expression) -> Place | None:
+    def keyed(self, expression: Expression) -> KeyColumn | None:
         """Like `of`, but only if the expression's type sorts and compares as the keys do."""
         place = self.of(expression)
         return place if place is not None and same_key(place.type, expression.type) else None
 
-    def ordered(self, expression: Expression) -> tuple[Place | None, str]:
+    def ordered(self, expression: Expression) -> tuple[KeyColumn | None, str]:
         """Like `keyed`, but unwraps a collation key and also returns its collation."""
         value, order = without_key(expression)
         return self.keyed(value), order
@@ -192,7 +192,7 @@ class Places:
         return self.own.isdisjoint(walk.references(value)) and not walk.is_volatile(value)
 
 
-def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
+def terms_of(places: KeyColumns, conditions: Sequence[Expression]) -> list[Term]:
     """Return all terms that the conditions imply, the exact ones first."""
     found = [term for condition in conditions for term in places.terms(condition)]
     return sorted(found, key=lambda term: (not term.exact, term.many))
@@ -200,7 +200,7 @@ def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
 
 def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term]:
     """The terms that compare a column with a value in every execution."""
-    terms = terms_of(Places(scan), conditions)
+    terms = terms_of(KeyColumns(scan), conditions)
     return [term for term in terms if term.place > 0 and not term.null and term.guard is None and _has_value(term)]
 
 
@@ -210,7 +210,7 @@ def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: in
     Values are sort keys.
     """
     sort_keys, digest = without_digest(order)
-    places = Places(scan)
+    places = KeyColumns(scan)
     place = places.add(IndexColumn(attnum, sort_keys=sort_keys, digest=digest))
     terms = [term for term in terms_of(places, conditions) if term.place == place.number]
     return [replace(term, place=attnum) for term in terms if not term.null and term.guard is None and _has_value(term)]
@@ -232,7 +232,7 @@ def _bounds(term: Term) -> bool:
     return keys_are_ordered(term.value.type) and all(keys_are_ordered(value.type) for _, value, _ in term.more)
 
 
-def _terms(places: Places, condition: Expression) -> Iterator[Term]:
+def _terms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
     match condition:
         case tree.ScalarArrayOp():
             yield from _from_list(places, condition)
@@ -254,13 +254,13 @@ def _terms(places: Places, condition: Expression) -> Iterator[Term]:
             yield from _from_shapes(places, condition)
 
 
-def _from_flag(places: Places, flag: Expression, condition: Expression, *, value: bool) -> Iterator[Term]:
+def _from_flag(places: KeyColumns, flag: Expression, condition: Expression, *, value: bool) -> Iterator[Term]:
     place = places.keyed(flag)
     if place is not None:
         yield Term(place.number, EQUAL, tree.Const(value, oids.BOOL), condition)
 
 
-def _from_comparison(places: Places, comparison: Comparison, condition: Expression) -> Iterator[Term]:
+def _from_comparison(places: KeyColumns, comparison: Comparison, condition: Expression) -> Iterator[Term]:
     strategy, left, right = comparison
     (place, order), (value, _) = places.ordered(left), without_key(right)
     if place is None or not places.is_known(value):
@@ -279,7 +279,7 @@ def _from_comparison(places: Places, comparison: Comparison, condition: Expressi
             yield Term(place.number, strategy, limit, condition, exact=False)
 
 
-def _from_list(places: Places, condition: tree.ScalarArrayOp) -> Iterator[Term]:
+def _from_list(places: KeyColumns, condition: tree.ScalarArrayOp) -> Iterator[Term]:
     place, array = places.keyed(condition.left), condition.array
     if place is None or not condition.use_or or strategy_of(condition.proc) != EQUAL:
         return
@@ -292,7 +292,7 @@ def _from_list(places: Places, condition: tree.ScalarArrayOp) -> Iterator[Term]:
         yield Term(place.number, EQUAL, array, condition, many=True)
 
 
-def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
+def _from_arms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
     """Yield the terms that hold regardless of which arm of an OR is true."""
     arms, found = arms_of(condition), []
     for arm in arms:
@@ -348,7 +348,7 @@ def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, 
     return [] if None in found else cast("list[Term]", found)
 
 
-def _from_rows(places: Places, condition: tree.RowCompare) -> Iterator[Term]:
+def _from_rows(places: KeyColumns, condition: tree.RowCompare) -> Iterator[Term]:
     strategy = _ROW_STRATEGIES[condition.op]
     flipped = LESS_EQUAL + GREATER_EQUAL - strategy
     for ours, theirs, way in ((condition.left, condition.right, strategy), (condition.right, condition.left, flipped)):
@@ -364,7 +364,7 @@ def _from_rows(places: Places, condition: tree.RowCompare) -> Iterator[Term]:
             yield Term(pairs[0][0], way, pairs[0][1], condition, exact=False, more=tuple(pairs[1:]), order=pairs[0][2])
 
 
-def _from_pattern(places: Places, condition: tree.Call) -> Iterator[Term]:
+def _from_pattern(places: KeyColumns, condition: tree.Call) -> Iterator[Term]:
     place = places.keyed(condition.args[0]) if len(condition.args) == 2 else None
     if place is None or kind_of(place.type) not in ("text", "bpchar") or not places.is_known(condition.args[1]):
         return
@@ -378,7 +378,7 @@ def _from_pattern(places: Places, condition: tree.Call) -> Iterator[Term]:
             yield from (term, replace(term, strategy=LESS_EQUAL, value=high))
 
 
-def _from_shapes(places: Places, condition: Expression) -> Iterator[Term]:
+def _from_shapes(places: KeyColumns, condition: Expression) -> Iterator[Term]:
     def number_of(expression: Expression) -> int | None:
         place = places.of(expression)
         return None if place is None else place.number

@@ -15,6 +15,7 @@ from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
 from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
+from shardforge.sql.plan.rules.effect_order import effects_in_turn
 from shardforge.sql.plan.rules.equalities import pass_on_equalities
 from shardforge.sql.plan.rules.implied_arms import split_or
 from shardforge.sql.plan.rules.inlining import inline_with
@@ -26,7 +27,6 @@ from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.plan.rules.routines import compute_routines_first
 from shardforge.sql.plan.rules.simplify import simplify_conditions
 from shardforge.sql.plan.rules.subqueries import subqueries_as_columns, subqueries_as_joins
-from shardforge.sql.plan.rules.turns import effects_in_turn
 from shardforge.sql.plan.rules.unused import without_unused_columns, without_unused_joins
 
 

@@ -17,7 +17,7 @@ from typing import Any
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, summary
-from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import is_discreet, is_leakproof, tells_equals_apart
 from shardforge.sql.plan.lazy import LazyColumn

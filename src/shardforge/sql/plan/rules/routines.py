@@ -14,7 +14,7 @@ from typing import Any
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, of_node, summary
-from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.plan.lazy import LazyColumn, is_delicate
 from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, with_inputs

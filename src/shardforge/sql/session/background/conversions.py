@@ -13,7 +13,7 @@ from shardforge.scheduler.yielding import each, preemptible
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.conversion import Holder, convert, may_need_conversion, unconverted
+from shardforge.sql.ddl.definition_upgrade import Holder, convert, may_need_conversion, unconverted
 from shardforge.sql.session.background.upkeep import may_change_catalog, upkeep_session
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance

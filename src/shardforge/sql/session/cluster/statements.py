@@ -10,7 +10,7 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.statement_metrics import Counted, Example, Identity, StatementMetrics, Work, summed
+from shardforge.telemetry.statement_metrics import Example, Identity, StatementMetrics, StatementStats, Work, summed
 from shardforge.telemetry.statement_tallies import StatementTable, Tally
 from shardforge.versions import ClusterVersion
 
@@ -21,12 +21,12 @@ class Statements:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
 
-    async def counted(self, may_watch: Callable[[str], bool]) -> Counted:
+    async def counted(self, may_watch: Callable[[str], bool]) -> StatementStats:
         """Return the totals. Text and query id are hidden for roles whose activity the reader may not see."""
         found = await _COUNTED.ask_all(self._instance, None)
         sums = summed(each([one for process in found for one in process.statements]))
         shown = [one if may_watch(one.identity.user) else _hidden(one) for one in each(sums)]
-        return Counted(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
+        return StatementStats(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
 
     async def misses(self) -> dict[Identity, Counter[str]]:
         """Return how often each statement had to be planned, by the reason for the plan cache miss."""
@@ -79,10 +79,10 @@ def _tallies(instance: Instance) -> Iterator[tuple[Identity, Tally]]:
         yield tally.identity._replace(user=names.get(tally.user, "")), tally
 
 
-async def _counted(instance: Instance, _: None) -> Counted:
+async def _counted(instance: Instance, _: None) -> StatementStats:
     table = instance.telemetry.statements
     statements = [tally.metrics()._replace(identity=identity) for identity, tally in _tallies(instance) if tally.calls]
-    return Counted(statements, table.evictions, table.reset_us or instance.started_us)
+    return StatementStats(statements, table.evictions, table.reset_us or instance.started_us)
 
 
 async def _misses(instance: Instance, _: None) -> list[tuple[Identity, dict[str, int]]]:
@@ -111,7 +111,7 @@ async def _reset(instance: Instance, which: Identity) -> bool:
     return True
 
 
-_COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
+_COUNTED: Final = Question("statements", NOTHING, StatementStats, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
 _MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses)
 _WORK: Final = Question("statement_work", int, list[tuple[Identity, Work]], _work)

@@ -89,7 +89,7 @@ def all_others() -> None:
     """The `Others` for a statement that reads the counters of all relations."""
 
 
-class Reading:
+class CounterSnapshot:
     """One reading of the counters of all processes. Each kind of counter is fetched on first use."""
 
     def __init__(self, instance: Instance) -> None:
@@ -179,12 +179,12 @@ class Statistics:
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._kept: tuple[int, Reading] | None = None
+        self._kept: tuple[int, CounterSnapshot] | None = None
 
     def relation(self, catalog: CatalogSnapshot, oid: int, statement_us: int) -> list[int]:
         """Return the sums for a table or index. A statement fetches the counters of a whole schema in one request."""
         if self._kept is None or self._kept[0] != statement_us:
-            self._kept = statement_us, Reading(self._instance)
+            self._kept = statement_us, CounterSnapshot(self._instance)
         return self._kept[1].relations([oid], partial(_in_schema_of, catalog, oid))
 
     def forget(self) -> None:

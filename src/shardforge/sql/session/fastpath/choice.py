@@ -38,7 +38,7 @@ from shardforge.sql.session.results.outcome import Outcome, changed_one, selecte
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction.admission import is_still_admitted, try_admit
 from shardforge.sql.session.transaction.control import TransactionControl
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 
 
 def try_fast_path(
@@ -59,13 +59,13 @@ def try_fast_path(
         lone = None if context is None else RoutedChange(session, prepared, change, context, params)
         if lone is not None and lone.find_leader():
             return lone
-    return _counted(session, ways.ONE_ROW, _try_change(session, prepared, change, params))
+    return _counted(session, execution_paths.ONE_ROW, _try_change(session, prepared, change, params))
 
 
 def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
     """Count a completed statement. A parked one counts itself, and the general path counts a declined one."""
     if isinstance(outcome, Outcome):
-        session.instance.telemetry.ways[way].taken += 1
+        session.instance.telemetry.execution_paths[way].taken += 1
     return outcome
 
 

@@ -18,7 +18,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, selected
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.admission import is_still_admitted
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 
 SHARDS_MAX: Final = 3
 """The query restarts for each shard that it must wait for. With more shards than this, it takes the general path."""
@@ -41,7 +41,7 @@ class ParkedQuery(ParkedCall):
         first: Shard,
     ) -> None:
         """`first` is the first shard that the query found to be led by another process."""
-        super().__init__(session, prepared, ways.PARKED_QUERY)
+        super().__init__(session, prepared, execution_paths.PARKED_QUERY)
         self._query = query
         self._context = context
         self._params = params

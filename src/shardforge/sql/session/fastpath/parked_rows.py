@@ -16,7 +16,7 @@ from shardforge.sql.session.fastpath.parked_call import ParkedCall
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, changed_one, selected
 from shardforge.sql.session.state import SessionState
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import Transaction, WaitPolicy
 from shardforge.txn.locking import note_row, wait_policy
 
@@ -41,7 +41,7 @@ class ParkedRead(_ParkedForRow):
     """A single-key query. Outside a transaction it holds no table locks."""
 
     def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, query: ShortQuery) -> None:
-        super().__init__(session, prepared, missing, ways.PARKED_READ)
+        super().__init__(session, prepared, missing, execution_paths.PARKED_READ)
         self._query = query
 
     def send(self) -> None:
@@ -75,7 +75,7 @@ class ParkedChange(_ParkedForRow):
         change: ChangeByKey,
         transaction: Transaction,
     ) -> None:
-        super().__init__(session, prepared, missing, ways.PARKED_CHANGE)
+        super().__init__(session, prepared, missing, execution_paths.PARKED_CHANGE)
         self._change = change
         self._transaction = transaction
 

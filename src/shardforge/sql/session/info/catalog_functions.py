@@ -1,6 +1,6 @@
 """Catalog lookups for SQL functions: names and oids, visibility, definitions, comments and sequences.
 
-`CatalogFunctions` is `EvalContext.catalog`, and implements `sql.functions.host.CatalogAnswers`. A result of None means
+`CatalogFunctions` is `EvalContext.catalog`, and implements `sql.functions.host.CatalogLookups`. A result of None means
 NULL. Source: PostgreSQL 15, src/backend/utils/adt/{regproc,ruleutils}.c.
 """
 
@@ -21,8 +21,8 @@ from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Enum, EnumLabel, Rou
 from shardforge.sql.catalog.descriptors import (
     Sequence as SequenceDescriptor,
 )
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import unpacked_list
-from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import IndexRelation, Relation
 from shardforge.sql.catalog.policies import limited_by, queries_of
@@ -356,7 +356,9 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
         referenced = self._reader.name_by_id(trigger.constraint_table) or ""
         if trigger.condition is not None:
-            text = expression_text(self._reader, trigger.condition, Place(table, of_trigger=True), Style(pretty))
+            text = expression_text(
+                self._reader, trigger.condition, ExpressionContext(table, of_trigger=True), Style(pretty)
+            )
             trigger = replace(trigger, condition=text)
         return plain_strings(trigger_text(table, trigger, on, function, referenced))
 

@@ -22,7 +22,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.system.validity import BROKEN_DOMAIN, is_bad_input
 from shardforge.sql.parse import parse_type_name
-from shardforge.sql.routines.conversion import Given
+from shardforge.sql.routines.conversion import ParameterContext
 from shardforge.sql.types.registry import input_function
 
 KEPT_MAX: Final = 64
@@ -48,13 +48,13 @@ class NamedType:
             context.catalog.access.check(self._needs)
         try:
             value = input_function(self._oid, context.settings, self._typmod)(text)
-            value = self._fit((), Given(context, (value,)))
+            value = self._fit((), ParameterContext(context, (value,)))
         except QueryError as error:
             if not is_bad_input(error):
                 raise
             return error
         try:
-            self._check((), Given(context, (value,)))
+            self._check((), ParameterContext(context, (value,)))
         except QueryError as error:
             if error.sqlstate not in BROKEN_DOMAIN:
                 raise

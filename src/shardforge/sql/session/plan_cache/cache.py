@@ -9,7 +9,7 @@ from shardforge.scheduler.waiting import Signal
 from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.session.plan_cache.outline import PartitionPlans
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.templates import Form
+from shardforge.sql.session.plan_cache.templates import TemplatePlans
 from shardforge.sql.session.plan_cache.tenants.models import Models
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 
@@ -25,7 +25,7 @@ PARTITION_PLANS_FACTOR: Final = 4
 _EVICTIONS_NOTED: Final = 10_000
 
 
-class Recent[T]:
+class LruCache[T]:
     """An LRU cache of at most `size_max` values."""
 
     def __init__(self, size_max: int) -> None:
@@ -66,19 +66,19 @@ class PlanCache:
     def __init__(self, size_max: int, copies_max: int = 0) -> None:
         self.size_max = size_max
         self.copies_max = copies_max if size_max else 0
-        self.plans: Recent[Prepared] = Recent(size_max)
+        self.plans: LruCache[Prepared] = LruCache(size_max)
         """Plans by statement text."""
-        self.forms: Recent[Form] = Recent(size_max)
+        self.forms: LruCache[TemplatePlans] = LruCache(size_max)
         """Plans by statement template."""
         self.partitions = PartitionPlans(PARTITION_PLANS_FACTOR * size_max)
         """The plans of outlines. They are separate, so that one table's partitions cannot evict other plans."""
-        self.commands: Recent[Prepared] = Recent(min(size_max, COMMANDS_MAX))
+        self.commands: LruCache[Prepared] = LruCache(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and similar commands. They are separate, so that varying values and names cannot evict plans."""
         self.models = Models(size_max)
         """The plans and forms again, indexed so that other tenants can find them."""
-        self.copies: Recent[Prepared | Form] = Recent(self.copies_max)
+        self.copies: LruCache[Prepared | TemplatePlans] = LruCache(self.copies_max)
         """Models bound to one tenant's tables. They are separate, so that many tenants cannot evict other plans."""
-        self._shapes: Recent[tuple[StoredRelation, Shape | None]] = Recent(self.copies_max)
+        self._shapes: LruCache[tuple[StoredRelation, Shape | None]] = LruCache(self.copies_max)
         self.under_way: dict[object, Signal] = {}
         """The keys whose plans are currently being built."""
 

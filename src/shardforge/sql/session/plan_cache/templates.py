@@ -1,8 +1,8 @@
 """Caches plans by statement template, and converts a statement's literals into the parameters of such a plan.
 
-A template is a statement's text with its literals removed. It maps to a `Form`, which records the literals that cannot
-be parameterized. The values of those literals select a `TemplatePlan`, which runs with the remaining values as its
-parameters.
+A template is a statement's text with its literals removed. It maps to a `TemplatePlans`, which records the literals
+that cannot be parameterized. The values of those literals select a `TemplatePlan`, which runs with the remaining values
+as its parameters.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.parse import Statement, Value
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.types.datetime.moments import depends_on_now
+from shardforge.sql.types.datetime.relative_literals import depends_on_now
 from shardforge.sql.types.registry import input_function
 from shardforge.sql.types.values import Array
 
@@ -104,7 +104,7 @@ class TemplatePlan:
 
 
 @dataclass(slots=True)
-class Form:
+class TemplatePlans:
     """The plans of one template, by the values of the literals that are not parameterized (`kept`, None for all)."""
 
     kept: tuple[int, ...] | None
@@ -137,13 +137,13 @@ class Form:
         """Cache the plan that was built for these values, replacing any that matched them."""
         self._put(self._key(lifted.values), self._sizes(lifted), plan)
 
-    def with_only(self, lifted: Lifted, plan: TemplatePlan) -> Form:
+    def with_only(self, lifted: Lifted, plan: TemplatePlan) -> TemplatePlans:
         """Return a copy of this form that contains only one plan."""
-        made = Form(self.kept, plan.prepared.dependencies, self.limits)
+        made = TemplatePlans(self.kept, plan.prepared.dependencies, self.limits)
         made.add(lifted, plan)
         return made
 
-    def add_copy(self, model: Form, copy: Prepared, oids: dict[int, int]) -> TemplatePlan:
+    def add_copy(self, model: TemplatePlans, copy: Prepared, oids: dict[int, int]) -> TemplatePlan:
         """Cache a copy of another form's only plan. It serves the same values, with its types remapped by `oids`."""
         key = next(iter(model.plans))
         sizes, known = model.plans[key][0]

@@ -15,7 +15,7 @@ from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing import named_commands, tenant_plans, values_plans
-from shardforge.sql.session.settings.names import Names
+from shardforge.sql.session.settings.names import NameScope
 from shardforge.sql.session.state import SessionState
 
 _CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
@@ -108,7 +108,7 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
     return found or _find_in(session, request, names.scope) or _find_copy(session, request, names.shared or names)
 
 
-def _find_copy(session: SessionState, request: Request, names: Names) -> Prepared | None:
+def _find_copy(session: SessionState, request: Request, names: NameScope) -> Prepared | None:
     """Return the statement with a copy of another tenant's plan."""
     text = request.text
     if len(text) > tenant_plans.TEXT_MAX or not session.instance.plans.models.has_other_tenants(names.scope):

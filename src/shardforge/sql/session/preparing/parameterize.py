@@ -1,8 +1,8 @@
 """Builds one plan for all statements that differ only in their literals.
 
-A statement's template (its text without the literals) maps to a `Form`, which records the literals that cannot become
-parameters: ordinals, type modifiers and sequence names, for example. Their values select a `TemplatePlan`, which runs
-with the other values as parameters.
+A statement's template (its text without the literals) maps to a `TemplatePlans`, which records the literals that cannot
+become parameters: ordinals, type modifiers and sequence names, for example. Their values select a `TemplatePlan`, which
+runs with the other values as parameters.
 
 The first statement of a template is bound twice: once as written, and once with its literals as parameters. The
 parameters get the types that PostgreSQL gives the literals, so a string starts out untyped. The second tree is planned
@@ -29,7 +29,7 @@ from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.partition_scans import deciding_literals
 from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
+from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, TemplatePlan, TemplatePlans
 from shardforge.sql.session.preparing import tenant_plans
 from shardforge.sql.session.preparing.list_parameters import counted_from_end, with_arrays
 from shardforge.sql.session.preparing.literal_nodes import LiteralNodes
@@ -41,7 +41,7 @@ from shardforge.sql.session.preparing.tree_equality import compare, folded
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
-from shardforge.sql.types.datetime.moments import depends_on_now
+from shardforge.sql.types.datetime.relative_literals import depends_on_now
 
 _TYPES: Final[Mapping[str, int | None]] = {
     INT4: oids.INT4,
@@ -80,7 +80,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
         return None
     if form is None and len(lifted.values) > LITERALS_MAX:
         # Binding it twice is slow, and a batch with NULLs or booleans among its values rarely repeats its template.
-        forms.put(key, Form((), dependencies))
+        forms.put(key, TemplatePlans((), dependencies))
         return None
     plan = None if form is None else form.plan_for(lifted)
     if plan is not None and session.is_fresh(plan.prepared):
@@ -95,7 +95,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
     except QueryError, RecursionError, _DependsOnNowError:
         return None  # other values may succeed, and only the original text gives the right error position
     if found is None:
-        forms.put(key, Form(None, dependencies))
+        forms.put(key, TemplatePlans(None, dependencies))
         return None
     (new, plan), form = found, forms.get(key)
     if form is None or (form.kept, form.limits) != (new.kept, new.limits):
@@ -132,7 +132,7 @@ class Parameterization:
             kept_literals=kept,
         )
 
-    def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[Form, TemplatePlan] | None:
+    def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[TemplatePlans, TemplatePlan] | None:
         """Like `plan`, for a statement that already has parameters of these types. No literal is parameterized."""
         if any(oid in DOMAIN_OIDS for oid in types):
             return None
@@ -144,9 +144,9 @@ class Parameterization:
         prepared = planned(self.statement, counted_from_end(bound, len(types)), environment, self.settings)
         if prepared.executable is None or prepared.executable.plan.failure is not None:
             return None
-        return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
+        return TemplatePlans((), self.catalog.dependencies), TemplatePlan(prepared, ())
 
-    def plan(self) -> tuple[Form, TemplatePlan] | None:
+    def plan(self) -> tuple[TemplatePlans, TemplatePlan] | None:
         """Return a form that records the unparameterized literals, and a plan for any values of the others.
 
         Returns None if no plan can be shared. Raises binding errors.
@@ -181,7 +181,7 @@ class Parameterization:
                 derived = {id(call): call for call in constant_calls(bound)} | found.conversions
                 counts = {index: int(self.values[index]) for index in sorted(nodes.limits)}
                 limits = {index: count for index, count in counts.items() if index not in kept or count < LIMIT_MIN}
-                form = Form(tuple(sorted(kept - limits.keys())), self.catalog.dependencies, tuple(limits))
+                form = TemplatePlans(tuple(sorted(kept - limits.keys())), self.catalog.dependencies, tuple(limits))
                 plan = self._plan(bound, environment, conversions, tuple(derived.values()), limits)
                 return None if plan is None else (form, plan)
             kept |= found.different

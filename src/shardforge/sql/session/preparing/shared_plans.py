@@ -23,7 +23,7 @@ from shardforge.sql.session.preparing import named_commands, parameterize, tenan
 from shardforge.sql.session.preparing.lookup import Request, find, keep_command
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
-from shardforge.sql.session.settings.names import Names
+from shardforge.sql.session.settings.names import NameScope
 from shardforge.sql.session.state import SessionState
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
@@ -123,7 +123,7 @@ def _plan_once(session: SessionState, request: Request, statement: Statement, *,
     With `shared`, names are resolved as if the session had no temporary schema.
     """
 
-    def names() -> Names:
+    def names() -> NameScope:
         own = session.names()
         return (own.shared or own) if shared else own
 
@@ -186,7 +186,7 @@ def _has_long_values(statement: Statement) -> bool:
 
 def _counted(
     session: SessionState,
-    names: Names,
+    names: NameScope,
     catalog: CatalogSnapshot,
     reason: str,
     make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
@@ -203,7 +203,7 @@ def _counted(
 
 def _recorded[T](
     session: SessionState,
-    names: Names,
+    names: NameScope,
     catalog: CatalogSnapshot,
     make: Callable[[RecordingCatalog, tuple[str, ...]], T],
 ) -> T:

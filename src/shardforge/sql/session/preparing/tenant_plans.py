@@ -15,12 +15,12 @@ from shardforge.sql.plan.rebinding import Counterparts
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
-from shardforge.sql.session.plan_cache.templates import Form, TemplatePlan
+from shardforge.sql.session.plan_cache.templates import TemplatePlan, TemplatePlans
 from shardforge.sql.session.plan_cache.tenants.matching import Match, applying_policies
 from shardforge.sql.session.plan_cache.tenants.mentions import is_tenant, without_qualifier
 from shardforge.sql.session.plan_cache.tenants.models import Model
 from shardforge.sql.session.preparing.recording import RecordingCatalog
-from shardforge.sql.session.settings.names import Names
+from shardforge.sql.session.settings.names import NameScope
 from shardforge.sql.session.settings.values import without_tenant
 from shardforge.sql.session.state import SessionState
 
@@ -44,20 +44,20 @@ class _Copy(NamedTuple):
     oids: dict[int, int]
 
 
-def _family(key: tuple[object, ...], names: Names, settings: tuple[str, ...]) -> _Family:
+def _family(key: tuple[object, ...], names: NameScope, settings: tuple[str, ...]) -> _Family:
     """Remove the tenant from a plan cache key, which starts with a text and ends with a scope."""
     qualifier, pieces = without_qualifier(str(key[0]), names.catalog)
     path = tuple([None if is_tenant(name) else name for name in names.path])
     return _Family((pieces, *key[1:-1], names.catalog.database.id, path, without_tenant(settings)), qualifier, pieces)
 
 
-def _names_for_all(session: SessionState) -> Names | None:
+def _names_for_all(session: SessionState) -> NameScope | None:
     names = session.names()
     return names.shared or (None if any(name.startswith(TEMPORARY_PREFIX) for name in names.path) else names)
 
 
 def offer(
-    session: SessionState, key: tuple[object, ...], text: str, prepared: Prepared, form: Form | None = None
+    session: SessionState, key: tuple[object, ...], text: str, prepared: Prepared, form: TemplatePlans | None = None
 ) -> None:
     """Publish the plan just cached under `key` as a model. For a template's plan, `form` contains only that plan."""
     names, executable = _names_for_all(session), prepared.executable
@@ -100,7 +100,7 @@ def find_for_template(
         return None
     key = key_in(names.scope)
     known = copies.get(key)
-    form = known if isinstance(known, Form) else None
+    form = known if isinstance(known, TemplatePlans) else None
     plan = None if form is None else form.plan_for(lifted)
     if plan is not None and session.is_fresh(plan.prepared):
         return plan
@@ -110,12 +110,14 @@ def find_for_template(
     model, copy = found.model.form, found.prepared
     assert model is not None, "it was found by its form"
     if form is None or (form.kept, form.limits) != (model.kept, model.limits):
-        form = Form(model.kept, copy.dependencies, model.limits)
+        form = TemplatePlans(model.kept, copy.dependencies, model.limits)
         copies.put(key, form)
     return form.add_copy(model, copy, found.oids)
 
 
-def _copy_of_any(session: SessionState, names: Names, key: tuple[object, ...], lifted: Lifted | None) -> _Copy | None:
+def _copy_of_any(
+    session: SessionState, names: NameScope, key: tuple[object, ...], lifted: Lifted | None
+) -> _Copy | None:
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
     for model in models.of(family.key):
         if _is_own(model, family, names):
@@ -134,7 +136,7 @@ def _copy_of_any(session: SessionState, names: Names, key: tuple[object, ...], l
     return None
 
 
-def _is_own(model: Model, family: _Family, names: Names) -> bool:
+def _is_own(model: Model, family: _Family, names: NameScope) -> bool:
     return model.qualifier == family.qualifier and model.prepared.dependencies.scope == names.scope
 
 
@@ -149,7 +151,7 @@ def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str
     return (old, new) if is_one else None
 
 
-def _copy(session: SessionState, names: Names, model: Model, old: str, new: str) -> _Copy | None:
+def _copy(session: SessionState, names: NameScope, model: Model, old: str, new: str) -> _Copy | None:
     catalog, pattern = names.catalog, model.pattern(old, names.catalog)
     match = None if pattern is None else pattern.match(catalog, names.scope, new, session.instance.plans.shape_of)
     if pattern is None or match is None:

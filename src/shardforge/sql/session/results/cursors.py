@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import closing
 
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.sql.bind.dml.current_of import Places
+from shardforge.sql.bind.dml.current_of import CursorKeys
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.spilling.accounts import Account
-from shardforge.sql.execute.spilling.held_rows import HeldRows, Stretch, let_go
+from shardforge.sql.execute.spilling.held_rows import HeldRows, HeldRowsView, let_go
 from shardforge.sql.execute.spilling.spools import Spools
 from shardforge.sql.routines.fragments import Rows
 from shardforge.sql.session.results.outcome import Batches, Outcome, Row
@@ -61,7 +61,7 @@ class Cursor:
 
     A scrollable or held cursor retains the rows that it has fetched. `position` is the number of the current row,
     counted from 1. It is 0 before the first row, and the row count plus one after the last. A move may return its rows
-    as a `Stretch`, so the caller must read them with `batches_of` or release them with `let_go`.
+    as a `HeldRowsView`, so the caller must read them with `batches_of` or release them with `let_go`.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Cursor:
         binary: bool = False,
     ) -> None:
         self.name = name
-        self.places = Places(source.columns)
+        self.places = CursorKeys(source.columns)
         self.columns = self.places.columns
         self.statement = statement
         self.hold = hold
@@ -214,11 +214,11 @@ def fetched(columns: tuple[OutputColumn, ...], rows: Sequence[Row]) -> Outcome:
     tag = f"FETCH {len(rows)}"
     if isinstance(rows, list):
         return Outcome(tag, columns, rows=rows)
-    assert isinstance(rows, Stretch), "a cursor returns a list or a Stretch"
+    assert isinstance(rows, HeldRowsView), "a cursor returns a list or a Stretch"
     return Outcome(tag, columns, batches=_batches_of_stretch(rows), is_counted=True)
 
 
-async def _batches_of_stretch(rows: Stretch) -> AsyncIterator[list[Row]]:
+async def _batches_of_stretch(rows: HeldRowsView) -> AsyncIterator[list[Row]]:
     with closing(rows):
         for batch in rows.batches():
             yield batch

@@ -11,7 +11,7 @@ from shardforge.sql.session.settings.values import Settings
 _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 
 
-class Names:
+class NameScope:
     """A catalog snapshot as one user sees it, with the search path and the user's privileges."""
 
     __slots__ = (
@@ -54,14 +54,16 @@ class Names:
         """Like `bound_access`, minus the privileges that have been revoked since."""
         self.temporary = temporary
         """The session's temporary schema, once it has one."""
-        self.shared: Names | None = None
+        self.shared: NameScope | None = None
         """The same scope without the temporary schema, if that schema contains only relations.
 
         Other sessions can have this scope too, and so can share its plans.
         """
 
 
-def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int, search_path: str | None = None) -> Names:
+def names_of(
+    catalog: CatalogSnapshot, settings: Settings, session_id: int, search_path: str | None = None
+) -> NameScope:
     """Compute a session's scope from its settings, optionally with a different `search_path`.
 
     The effective path is search_path with "$user" replaced, and without the schemas that the user may not use. The
@@ -81,10 +83,10 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int, sear
     if access is not None:
         access.path = searched
     own = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}")
-    made = Names(catalog, settings, searched, access, temporary=own)
+    made = NameScope(catalog, settings, searched, access, temporary=own)
     if own is None or catalog.sources((own.name,)):
         return made
     if not has_definitions(catalog, own.id):
         common = tuple([name for name in searched if name != own.name])
-        made.shared = Names(catalog, settings, common, access, temporary=None)
+        made.shared = NameScope(catalog, settings, common, access, temporary=None)
     return made

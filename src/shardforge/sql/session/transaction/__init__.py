@@ -8,7 +8,7 @@ to `shardforge.txn`.
     on_commit          the work before a commit: held cursors, deferred checks and ON COMMIT
     commit_key         exactly-once commits
     savepoint          savepoints
-    repetition         retries a statement after 40001
+    retry              retries a statement after 40001
     admission          ensures that a statement's plan matches its snapshot
     table_locks        locks a statement's tables against DDL
     older_snapshot     statements whose snapshot is older than the catalog

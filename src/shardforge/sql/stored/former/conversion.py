@@ -6,14 +6,14 @@ from dataclasses import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.equality import same
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.former import ROUTINE, visible_names, visible_row
-from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import NewExpression, bind_at
 
 
-def converted(env: BindEnvironment, place: Place, text: str) -> str:
+def converted(env: BindEnvironment, place: ExpressionContext, text: str) -> str:
     """The equivalent expression with bindings. Raises: binding errors, and 0A000 if the two bind to different trees."""
     catalog, before = env.catalog, bind_at(place, text, env)
     # Bind functions by oid and name them afterwards, because a newer function of the same name may match the call too.

@@ -25,15 +25,15 @@ from shardforge.sql.bind.definitions import (
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import resolve_unknown
 from shardforge.sql.bind.known_columns import known_row
-from shardforge.sql.bind.meanings import Meanings
+from shardforge.sql.bind.meanings import Resolutions
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.statements import bind_change
 from shardforge.sql.bind.tables import new_row, open_row
 from shardforge.sql.catalog.descriptors import Routine, Table, View
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import STORED_ROW, has_bindings, sql_of
 from shardforge.sql.catalog.expressions.former import visible_row
-from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import EVENTS, Rule
@@ -51,7 +51,7 @@ __all__ = ["Style", "body_text", "expression_text", "policy_text", "rule_text", 
 _REGISTERED = (comparisons,)
 """Modules that register their printers when they are imported. The query modules import the others."""
 _SIDES = ("old", "new")
-_ALONE, _PLAIN = Place(), Style()
+_ALONE, _PLAIN = ExpressionContext(), Style()
 BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""
 
@@ -59,7 +59,7 @@ BoundNode = tuple[Node, BindEnvironment]
 def _printing_environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
     """The environment for binding a definition to print it. `search_path` is the definition's own, if it has one."""
     path = search_path or reader.search_path
-    return BindEnvironment(reader.catalog, path, reader.settings).for_definition(Meanings())
+    return BindEnvironment(reader.catalog, path, reader.settings).for_definition(Resolutions())
 
 
 def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
@@ -114,7 +114,7 @@ def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], de
     return Scope(outer.shared, outer)
 
 
-def expression_text(reader: Reader, stored: str, place: Place = _ALONE, style: Style = _PLAIN) -> str:
+def expression_text(reader: Reader, stored: str, place: ExpressionContext = _ALONE, style: Style = _PLAIN) -> str:
     """An expression of a table, a domain or a parameter."""
     if not has_bindings(stored):  # not cached: its names are resolved with the reader's privileges
         return _expression_text(reader, stored, place, style)
@@ -127,7 +127,7 @@ def expression_text(reader: Reader, stored: str, place: Place = _ALONE, style: S
     return known[1]
 
 
-def _expression_text(reader: Reader, stored: str, place: Place, style: Style) -> str:
+def _expression_text(reader: Reader, stored: str, place: ExpressionContext, style: Style) -> str:
     if has_bindings(stored):
         node, row = expression_tree(stored), STORED_ROW
     else:
@@ -147,7 +147,7 @@ def _by_names(reader: Reader, stored: str) -> Node:
     return parsed_expression(reader.with_names(stored), definition)
 
 
-def _printed_expression(reader: Reader, node: Node, place: Place, row: str, style: Style) -> str:
+def _printed_expression(reader: Reader, node: Node, place: ExpressionContext, row: str, style: Style) -> str:
     """`row` is the name by which the tree refers to its table."""
     env, table = _printing_environment(reader), place.table
     env.keep_conversions = True

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.stored.printer.state import Style
 from shardforge.sql.stored.shown import Reader
 
@@ -16,7 +16,7 @@ SCOPES_MAX: Final = 8
 TEXTS_MAX: Final = 32_768
 """The maximum number of texts in each cache."""
 
-type Texts = dict[tuple[str, int, Style], tuple[Place, str]]
+type Texts = dict[tuple[str, int, Style], tuple[ExpressionContext, str]]
 """Maps (stored string, table oid, style) to the context in which it was printed and the printed text."""
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from shardforge.sql.bind.environment import UNNAMED_SUBQUERY
-from shardforge.sql.bind.meanings import Meanings, Referent
+from shardforge.sql.bind.meanings import Referent, Resolutions
 from shardforge.sql.bind.query.from_items import RangeItem, SubqueryItem
 from shardforge.sql.bind.scope import Node, RangeColumn
 from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS
@@ -82,7 +82,7 @@ def _unique(name: str, *taken: Container[str]) -> str:
 class RangeNames:
     """The names that are in scope at each query level."""
 
-    def __init__(self, meanings: Meanings) -> None:
+    def __init__(self, meanings: Resolutions) -> None:
         self._meanings = meanings
         self.levels: list[Level] = []
         self.former_names: Container[str] = ()

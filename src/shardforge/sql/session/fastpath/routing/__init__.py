@@ -2,7 +2,7 @@
 
     the session's process                                   the leader's process
     changes, queries    fingerprint and parameters    ->    routed_plans    the same plan, built from the text
-    requests            builds the `messages`         <-    stand_ins       proxies for the session's context
+    requests            builds the `messages`         <-    proxies         substitutes for the session's context
 
 The session checks privileges, holds the table locks and counts the rows.
 

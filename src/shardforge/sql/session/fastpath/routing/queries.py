@@ -23,7 +23,7 @@ from shardforge.sql.session.plan_cache.route import Backoff
 from shardforge.sql.session.results.outcome import Outcome, selected
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.state import SessionState
-from shardforge.telemetry import ways
+from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import Transaction
 
 WRITES_MAX: Final = 64
@@ -81,7 +81,7 @@ class RoutedQuery(ParkedCall):
         backoff: Backoff,
         call: RunQuery,
     ) -> None:
-        super().__init__(session, prepared, ways.ROUTED_QUERY)
+        super().__init__(session, prepared, execution_paths.ROUTED_QUERY)
         self._context = context
         self._shard = shard
         self._backoff = backoff

@@ -25,9 +25,9 @@ from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.fastpath.routing import messages
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange, change_in
 from shardforge.sql.session.fastpath.routing.messages import AddRow, PlanText, RunPlan
-from shardforge.sql.session.fastpath.routing.stand_ins import ELSEWHERE, RoutedCatalog, RoutedSettings
+from shardforge.sql.session.fastpath.routing.proxies import ELSEWHERE, RoutedCatalog, RoutedSettings
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.plan_cache.cache import Recent
+from shardforge.sql.session.plan_cache.cache import LruCache
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.route import RESULT_BYTES_MAX, UNKNOWN_PLAN, Signature
 from shardforge.sql.session.preparing.lookup import Request
@@ -88,7 +88,7 @@ class RoutedPlans:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
-        self._plans: Recent[_RoutedPlan] = Recent(instance.plans.size_max + instance.plans.copies_max // 2)
+        self._plans: LruCache[_RoutedPlan] = LruCache(instance.plans.size_max + instance.plans.copies_max // 2)
         """Each tenant has its own plans, and a miss costs a declined call, so the cache is large."""
         self._planning: set[bytes] = set()
 

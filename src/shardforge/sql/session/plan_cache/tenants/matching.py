@@ -33,8 +33,8 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
+from shardforge.sql.catalog.expressions.contexts import all_expressions_of
 from shardforge.sql.catalog.expressions.form import unpacked
-from shardforge.sql.catalog.expressions.places import all_expressions_of
 from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.policies import limited_by, policies_for

@@ -11,7 +11,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
 from shardforge.sql.plan.rebinding import NotRebindableError, Rebinder
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.templates import Form
+from shardforge.sql.session.plan_cache.templates import TemplatePlans
 from shardforge.sql.session.plan_cache.tenants.matching import Pattern
 from shardforge.sql.session.plan_cache.tenants.mentions import mentions, qualifiers_in
 
@@ -24,7 +24,7 @@ class Model:
     """A plan and the tenant that it was built for. No extra work is done until a second tenant needs it."""
 
     prepared: Prepared
-    form: Form | None
+    form: TemplatePlans | None
     """For a template's plan, a form with only this plan, which determines the literal values that it is valid for."""
     text: str
     path: tuple[str, ...]

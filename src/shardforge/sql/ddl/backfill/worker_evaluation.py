@@ -28,7 +28,7 @@ ROWS_A_TURN: Final = 100
 """Rows processed between yields to the event loop. One batch takes a few milliseconds."""
 
 
-class Questions:
+class WorkerEvaluator:
     """Starts workers on a set of indexes of one table, and answers their evaluation requests."""
 
     def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:

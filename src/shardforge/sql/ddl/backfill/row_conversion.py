@@ -46,7 +46,7 @@ class Pair(NamedTuple):
     """The index that the entry belongs to, or None for the row itself."""
 
 
-class Conversion:
+class RowConverter:
     """Converts rows of the table `old` to rows of `new`."""
 
     def __init__(
@@ -62,7 +62,7 @@ class Conversion:
         """Decodes a stored row of the old table."""
         self.numbered = columns.index(None) if None in columns else -1
         """Position of the newly allocated row number, which differs on each conversion, or -1."""
-        self.is_plain = all(column is None or isinstance(column, Taken) for column in columns)
+        self.is_plain = all(column is None or isinstance(column, CopiedColumn) for column in columns)
         """Whether the new rows only carry over values from the old rows."""
         self._ddl = ddl
         checks = checks_over(new, changed)
@@ -128,7 +128,7 @@ class Conversion:
             return duplicate(self._ddl, self.new, index.index, index.values(row, self._context))
 
 
-class Taken:
+class CopiedColumn:
     """A column whose value is copied from the old row, either unchanged or through an assignment cast."""
 
     __slots__ = ("_value",)
@@ -145,7 +145,7 @@ def _no_value(source: Row) -> None:
     return None
 
 
-async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Transaction | None = None) -> None:
+async def copy(ddl: Ddl, conversion: RowConverter, writer: BulkWriter, reading: Transaction | None = None) -> None:
     """Write all rows and their index entries into the new storage, from the snapshot of `reading` if given.
 
     Raises: 23505, 23502, 23514.
@@ -165,7 +165,7 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
         raise await _found_twice(ddl, conversion, reading) from None
 
 
-async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> None:
+async def _test_rows(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> None:
     if reading is None:
         ddl.transaction.begin_statement()
     rule = Holds(conversion.conditions)
@@ -177,7 +177,7 @@ async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | No
                 await conversion.row(source)
 
 
-def _add(conversion: Conversion, writer: BulkWriter, row: Row) -> bool:
+def _add(conversion: RowConverter, writer: BulkWriter, row: Row) -> bool:
     """Buffer a row's pairs. Returns True if the writer must be flushed."""
     full = False
     for pair in conversion.pairs(row):
@@ -189,7 +189,7 @@ def _add(conversion: Conversion, writer: BulkWriter, row: Row) -> bool:
     return full
 
 
-async def _found_twice(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> QueryError:
+async def _found_twice(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> QueryError:
     """Build the error for a duplicate key that spans batches, by converting all rows again to find it."""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, conversion.old, reading):
@@ -213,7 +213,7 @@ def copied_columns(old: Table, new: Table) -> list[Evaluate | None]:
             assert column_id == ROWID_COLUMN, "the caller supplies the values of other new columns"
             columns.append(None)
         else:
-            columns.append(Taken(_item(position)))
+            columns.append(CopiedColumn(_item(position)))
     return columns
 
 

@@ -1,6 +1,6 @@
 """Validates and plans operator-requested placement: moving one replica, or scattering shards evenly.
 
-These moves run through the same mechanism as automatic ones (`plan.History`), so the same concurrency limit and the
+These moves run through the same mechanism as automatic ones (`plan.MoveTracker`), so the same concurrency limit and the
 same cooldown apply. A move that the planner would undo is rejected: one that puts more voters in the same failure
 domain, or a voter on an ineligible node.
 

@@ -17,7 +17,7 @@ FIRST_PROMISE_US: Final = 150_000
 """The minimum duration of each member's promise in a new group, whatever its election timeout is."""
 
 
-class Surroundings:
+class PeerConditions:
     """Health and latency information that all voters on a node share."""
 
     __slots__ = ("_gate", "_rest_of_timeout_us", "longer_us", "promised_until_us", "round_trip_ticks", "sick")

@@ -112,7 +112,7 @@ class _Sender:
         return note if note.number <= number else None
 
 
-class Notes:
+class RemoteLocks:
     """All notes that this process keeps, and the handlers of lock messages."""
 
     def __init__(self, locks: TableLocks, peers: PeerGroup, reach: Callable[[int], Awaitable[None]]) -> None:

@@ -1,4 +1,4 @@
-"""Declares the direct interface (the *door*) to a leader in the same process. `shard/leader/` implements it.
+"""Declares the direct interface to a leader in the same process. `shard/leader/` implements it.
 
 A leader is itself a client of other shards, so the client package cannot import it. These are base classes rather than
 protocols, because compiled code calls the methods of a class much faster.
@@ -53,7 +53,7 @@ class LocalDecision(Later[Decided]):
         """
 
 
-class Door:
+class LocalAccess:
     """Non-blocking operations that a transaction performs directly on a leader in its own process.
 
     An operation that reports failure has no relevant side effects, and its caller falls back to a regular call.

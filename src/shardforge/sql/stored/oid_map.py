@@ -22,7 +22,7 @@ from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
 
 
-class Numbers:
+class OidMap:
     """Maps old oids to new ones. Oids that are not in the map stay unchanged."""
 
     def __init__(self, oids: Mapping[int, int], namesakes: Mapping[int, int] | None = None) -> None:

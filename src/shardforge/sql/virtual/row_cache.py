@@ -26,7 +26,7 @@ from shardforge.sql.catalog.relations import Rows, VirtualContext, VirtualSettin
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.few_relations import FewRelations
-from shardforge.sql.virtual.reads import WHOLE, NotingSnapshot, still_hold
+from shardforge.sql.virtual.reads import WHOLE, RecordingSnapshot, still_hold
 
 type Row = tuple[Any, ...]
 
@@ -130,7 +130,7 @@ class _Group:
 
     def __init__(self, section: Section, ctx: VirtualContext, subject: Any) -> None:
         """`subject` is the group's object in a divided section, and otherwise None."""
-        noting = NotingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
+        noting = RecordingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
         self.subject = subject
         self.reads = noting.reads
         self._version = ctx.snapshot.version

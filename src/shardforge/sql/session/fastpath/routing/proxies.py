@@ -15,16 +15,16 @@ from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
 
 
-class _StandIn:
+class _Proxy:
     def __getattr__(self, name: str) -> NoReturn:
         raise DeclinedError
 
 
-ELSEWHERE: Final[Any] = _StandIn()
+ELSEWHERE: Final[Any] = _Proxy()
 """The proxy for the session itself and for its clock. Every access declines."""
 
 
-class RoutedCatalog(_StandIn):
+class RoutedCatalog(_Proxy):
     """Provides enum labels and row type fields, which are the same for every session."""
 
     def __init__(self, snapshot: CatalogSnapshot) -> None:
@@ -33,7 +33,7 @@ class RoutedCatalog(_StandIn):
         self.row_fields, self.declared_types = functions.row_fields, functions.declared_types
 
 
-class RoutedSettings(_StandIn):
+class RoutedSettings(_Proxy):
     """Provides the settings that a plan was bound with, and those sent with each call."""
 
     version = 0

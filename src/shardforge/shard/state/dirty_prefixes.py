@@ -33,7 +33,7 @@ _UNCUT: Final = bytes([PREFIX_BYTES]) * 256
 _NONE: Final[frozenset[bytes]] = frozenset()
 
 
-class Dirt:
+class DirtyPrefixes:
     """One shard's dirty prefixes. Instances are immutable, so a batch that is never written has no effect."""
 
     def __init__(
@@ -81,7 +81,9 @@ class Dirt:
                 found.append((low, high))
         return found
 
-    def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write | Versions]) -> Dirt:
+    def after_writes(
+        self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write | Versions]
+    ) -> DirtyPrefixes:
         """Return the dirty prefixes after these writes, and add the writes that persist the change to `batch`."""
         if self.number:
             lengths, settled, latest = self.lengths, self._settled, self._latest
@@ -91,11 +93,11 @@ class Dirt:
                     return self._with([write[0] for write in writes], False, batch)
         return self
 
-    def widened(self, prefixes: Sequence[bytes], batch: list[Write | Versions]) -> Dirt:
+    def widened(self, prefixes: Sequence[bytes], batch: list[Write | Versions]) -> DirtyPrefixes:
         """Return the dirty prefixes with `prefixes` added, and add the change to `batch`."""
         return self._with(prefixes, True, batch) if self.number and prefixes else self
 
-    def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write | Versions]) -> Dirt:
+    def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write | Versions]) -> DirtyPrefixes:
         lengths = self.lengths
         new = _cut(prefixes, lengths) - self._settled - self._latest
         settled, latest = self._settled, self._latest | new
@@ -109,9 +111,9 @@ class Dirt:
         if are_wide:
             batch.append(_header(self.number, lengths, True))
         batch += _stored(self.number, new, b"")
-        return Dirt(self.number, self.older, settled, lengths, self.is_wide or are_wide, latest)
+        return DirtyPrefixes(self.number, self.older, settled, lengths, self.is_wide or are_wide, latest)
 
-    def aged(self, clean: bool, batch: list[Write | Versions]) -> Dirt:
+    def aged(self, clean: bool, batch: list[Write | Versions]) -> DirtyPrefixes:
         """Start a new generation, dropping the older one, or both if `clean`. Add the change to `batch`."""
         if self.number:
             batch += _stored(self.number - 1, self.older, None)
@@ -119,20 +121,22 @@ class Dirt:
         else:  # an untracked shard has no stored prefixes to delete
             batch += _stored(self.number, _NONE if clean else self.recent, b"")
         batch.append(_header(self.number + 1, _UNCUT, False))
-        return Dirt(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT, False)
+        return DirtyPrefixes(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT, False)
 
 
-UNKNOWN: Final = Dirt(0, _NONE, frozenset(EVERYTHING), _UNCUT, True)
+UNKNOWN: Final = DirtyPrefixes(0, _NONE, frozenset(EVERYTHING), _UNCUT, True)
 """The state of a shard that was written by an earlier release: everything is dirty."""
 
 
-def dirt_of(reader: Reader) -> Dirt:
+def dirt_of(reader: Reader) -> DirtyPrefixes:
     """Load the dirty prefixes from an engine."""
     header = reader.get(mvcc.DIRT[0])
     if header is None:
         return UNKNOWN
     number = int.from_bytes(header[:8])
-    return Dirt(number, _generation(reader, number - 1), _generation(reader, number), header[9:], bool(header[8]))
+    return DirtyPrefixes(
+        number, _generation(reader, number - 1), _generation(reader, number), header[9:], bool(header[8])
+    )
 
 
 def common_prefix(first: bytes, last: bytes) -> bytes:

@@ -29,7 +29,7 @@ TURNS = 2
 log = logging.getLogger("shardforge.shard")
 
 
-class Clockwork:
+class Ticker:
     """The Raft tick timer of one host."""
 
     def __init__(self, host: Host, clock: Clock) -> None:

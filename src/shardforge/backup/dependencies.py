@@ -35,8 +35,13 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
+from shardforge.sql.catalog.expressions.contexts import (
+    ExpressionContext,
+    all_expressions_of,
+    expressions_of,
+    with_expressions,
+)
 from shardforge.sql.catalog.expressions.form import unpacked
-from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, expressions_of, with_expressions
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -61,7 +66,7 @@ def is_built_in(oid: int) -> bool:
     return (oid < FIRST_USER_OID and oid not in EXTENSION_OIDS) or oid in _SYSTEM_DOMAINS
 
 
-class Surroundings:
+class Dependencies:
     """Decides which object satisfies each reference of the restored objects. All oids are those of the backup."""
 
     def __init__(
@@ -199,7 +204,7 @@ class Surroundings:
             return False
         return _is_alike(old, known)
 
-    def _as_written_in(self, known: Domain | Routine, text: str, place: Place) -> str:
+    def _as_written_in(self, known: Domain | Routine, text: str, place: ExpressionContext) -> str:
         """Return the existing object's equivalent expression, which another author or release may have spelled
         differently.
         """

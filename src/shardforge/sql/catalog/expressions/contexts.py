@@ -25,7 +25,7 @@ def value_table(type_oid: int, typmod: int) -> Table:
     return Table(0, "", 0, (column,), (), Sharding("hash"), ())  # type: ignore[arg-type]
 
 
-class Place(NamedTuple):
+class ExpressionContext(NamedTuple):
     """The context of a stored expression: the table that it can reference, and the type of its target."""
 
     table: Table | None = None
@@ -34,7 +34,7 @@ class Place(NamedTuple):
     of_trigger: bool = False
 
 
-type Changer = Callable[[str, Place], str]
+type Changer = Callable[[str, ExpressionContext], str]
 
 
 def texts_of(relation: Table | View) -> set[str]:
@@ -77,27 +77,31 @@ def needs_version_0_7(descriptor: object) -> bool:
 def with_expressions[D](descriptor: D, catalog: CatalogSnapshot, change: Changer) -> D:
     """Return the descriptor with `change` applied to each of its expressions (see `all_expressions_of`)."""
 
-    def changed(part: Any, field: str, place: Place) -> Any:
+    def changed(part: Any, field: str, place: ExpressionContext) -> Any:
         text = getattr(part, field)
         return replace(part, **{field: change(text, place)}) if text else part
 
-    def each(parts: tuple[Any, ...], field: str, place: Place) -> tuple[Any, ...]:
+    def each(parts: tuple[Any, ...], field: str, place: ExpressionContext) -> tuple[Any, ...]:
         return tuple(changed(part, field, place) for part in parts)
 
     def column(old: Column, table: Table) -> Column:
-        new = changed(changed(old, "default", Place(None, old.type_oid)), "generated", Place(table, old.type_oid))
+        new = changed(
+            changed(old, "default", ExpressionContext(None, old.type_oid)),
+            "generated",
+            ExpressionContext(table, old.type_oid),
+        )
         return old if old.dropped else cast("Column", new)
 
-    def index(old: Index, place: Place) -> Index:
+    def index(old: Index, place: ExpressionContext) -> Index:
         return cast("Index", replace(changed(old, "predicate", place), columns=each(old.columns, "expression", place)))
 
     new: Any = descriptor
     if isinstance(new, Table | View):
         table = new if isinstance(new, Table) else new.as_table()
-        triggers = each(new.triggers, "condition", Place(table, of_trigger=True))
+        triggers = each(new.triggers, "condition", ExpressionContext(table, of_trigger=True))
         new = replace(new, columns=tuple(column(one, table) for one in new.columns), triggers=triggers)
     if isinstance(new, Table):
-        place, keys = Place(cast("Table", descriptor)), new.partitioning
+        place, keys = ExpressionContext(cast("Table", descriptor)), new.partitioning
         new = replace(
             new,
             checks=each(new.checks, "expression", place),
@@ -105,14 +109,16 @@ def with_expressions[D](descriptor: D, catalog: CatalogSnapshot, change: Changer
             partitioning=keys and replace(keys, columns=each(keys.columns, "expression", place)),
         )
     elif isinstance(new, Domain):
-        checks = each(new.checks, "expression", Place(value_table(new.type_oid, new.typmod)))
-        new = replace(changed(new, "default", Place(None, new.type_oid)), checks=checks)
+        checks = each(new.checks, "expression", ExpressionContext(value_table(new.type_oid, new.typmod)))
+        new = replace(changed(new, "default", ExpressionContext(None, new.type_oid)), checks=checks)
     elif isinstance(new, Routine):
-        new = replace(new, parameters=tuple(changed(p, "default", Place(None, p.type_oid)) for p in new.parameters))
+        new = replace(
+            new, parameters=tuple(changed(p, "default", ExpressionContext(None, p.type_oid)) for p in new.parameters)
+        )
     elif isinstance(new, ExtendedStatistics):
-        place = Place(catalog.table_by_id(new.table))
+        place = ExpressionContext(catalog.table_by_id(new.table))
         new = replace(new, expressions=tuple(change(text, place) for text in new.expressions))
     elif isinstance(new, Publication):
-        entries = (changed(one, "condition", Place(catalog.table_by_id(one.table))) for one in new.tables)
+        entries = (changed(one, "condition", ExpressionContext(catalog.table_by_id(one.table))) for one in new.tables)
         new = replace(new, tables=tuple(entries))
     return cast("D", new)

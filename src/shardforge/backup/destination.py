@@ -1,4 +1,4 @@
-"""Reads and writes a backup destination (`Place`): a folder, or an object store (S3, Google Cloud, Azure).
+"""Reads and writes a backup destination (`Destination`): a folder, or an object store (S3, Google Cloud, Azure).
 
 Writes are atomic, so a reader never sees a partly written object. In a folder, a file is durable before it gets its
 final name.
@@ -51,14 +51,14 @@ _BEFORE_OUR_NAMES: Final = "0"
 """Listings start here, to skip keys such as `folder//x` and `folder/../x`, on which obstore fails."""
 
 
-class NoPlaceError(QueryError):
+class NoDestinationError(QueryError):
     """The destination's folder or header does not exist."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, "58P01")
 
 
-class Place(Protocol):
+class Destination(Protocol):
     """A store of named objects. A name may include folders.
 
     Methods raise StorageError, with SQLSTATE 42501 if only a single object is inaccessible.
@@ -89,7 +89,7 @@ class Place(Protocol):
         ...
 
 
-class StoredPlace:
+class StoredDestination:
     """A destination in a folder, or under a prefix of an object store.
 
     Calls run on our own threads. obstore's coroutines are not used, because threads of its runtime wake them, and those
@@ -114,7 +114,7 @@ class StoredPlace:
             else:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():
-                    raise NoPlaceError(f"there is no folder {self._folder}")
+                    raise NoDestinationError(f"there is no folder {self._folder}")
                 create_folder(self._folder, exist_ok=True)
 
     async def _on_thread[T](self, doing: str, call: Callable[[], T]) -> T:

@@ -32,7 +32,7 @@ ALL: Final = (
 )
 
 
-class WayCount:
+class PathCount:
     """How many statements one execution path has taken, and how many it has declined."""
 
     def __init__(self) -> None:

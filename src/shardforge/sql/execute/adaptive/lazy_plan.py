@@ -33,7 +33,7 @@ def may_compile_late(plan: nodes.Node) -> bool:
     return all(isinstance(node, _SELF_CONTAINED) for node in nodes.all_below(plan))
 
 
-class Reserve(Operator):
+class LazyPlan(Operator):
     """A lazily compiled plan, for which `may_compile_late` must be true.
 
     The primary plan has the same expressions, so it already reports their side effects. Compilation reads only the plan

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 LULL_SECONDS = 30.0
-"""The default for the longest time that a `Lull` lets pass between two rounds."""
+"""The default for the longest time that an `IdleSkipper` lets pass between two rounds."""
 EARLY_SHARE = 0.05
 """A timer may fire early by this fraction of its period."""
 
@@ -17,7 +17,7 @@ def in_step(wall_us: int, period: float) -> float:
     return left if left > EARLY_SHARE * period else left + period
 
 
-class Rest:
+class IdleDetector:
     """Detects from activity counters whether any work was done recently."""
 
     __slots__ = ("_after_ns", "_counts", "_since_ns")
@@ -34,7 +34,7 @@ class Rest:
         return now_ns - self._since_ns >= self._after_ns
 
 
-class Lull:
+class IdleSkipper:
     """Lets periodic work skip rounds while the state that it depends on is unchanged, for up to `longest_seconds`."""
 
     def __init__(self, after_seconds: float = 0.0, longest_seconds: float = LULL_SECONDS) -> None:
@@ -55,7 +55,7 @@ class Lull:
 
     @property
     def since(self) -> float | None:
-        """When the state last changed, or None while the node is busy. Another `Lull` can use this as its state."""
+        """When the state last changed, or None while the node is busy. It can be another skipper's state."""
         return None if self._state is None else self._changed_at
 
     def end(self) -> None:

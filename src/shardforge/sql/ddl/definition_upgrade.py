@@ -20,8 +20,8 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.catalog.descriptors import Domain, Enum, Routine, RowType, Table, Trigger, View, fields_of
+from shardforge.sql.catalog.expressions.contexts import ExpressionContext, all_expressions_of, with_expressions
 from shardforge.sql.catalog.expressions.form import has_bindings
-from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, with_expressions
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
@@ -218,7 +218,7 @@ class _Conversion:
             self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
             return found
 
-    def _expression(self, holder: Holder, text: str, place: Place) -> str:
+    def _expression(self, holder: Holder, text: str, place: ExpressionContext) -> str:
         if has_bindings(text):
             return text
         ddl = self._ddl
