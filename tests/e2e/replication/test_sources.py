@@ -30,7 +30,7 @@ async def test_a_large_value_that_is_not_sent_is_null_and_logged(postgres, caplo
         await both.source.execute("UPDATE keyed SET id = 20; UPDATE whole SET id = 20; UPDATE keyed SET id = id")
         await both.same("whole")
         assert await rows(both.copy, "keyed") == ["(20,)"]
-        assert "has stored NULL for large values that the source has not sent, in 1 new rows of keyed" in caplog.text
+        assert "stored NULL for TOASTed values that the source did not send, in 1 new rows of keyed" in caplog.text
 
 
 async def test_two_rows_with_a_key_that_only_the_source_defers_are_a_conflict(postgres):

@@ -1,6 +1,7 @@
-"""The commands of a replication connection. Everything else that it sends is SQL.
+"""Parses and runs the commands of a replication connection. Anything else on such a connection is SQL.
 
-Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y. The two commands on subscriptions are ours.
+Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y. PAUSE_SUBSCRIPTION and RESUME_SUBSCRIPTION are
+ShardForge extensions.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def is_command(text: str) -> bool:
 
 
 class _Words:
-    """The tokens of a command that are still to be read."""
+    """The remaining tokens of a command."""
 
     def __init__(self, text: str) -> None:
         if len(text) > TEXT_MAX:
@@ -49,7 +50,7 @@ class _Words:
         self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
 
     def take(self, word: str) -> bool:
-        """Consume a key word if it comes next, and return whether it did."""
+        """Consume a keyword if it is next, and return whether it was."""
         found = self._left[-1:] == [word]
         del self._left[len(self._left) - found :]
         return found
@@ -85,7 +86,7 @@ def _syntax_error() -> QueryError:
 
 
 async def run(session: TransactionControl, text: str) -> Outcome | Sender:
-    """Carry out a replication command. START_REPLICATION returns the `Sender` of its stream."""
+    """Run a replication command. START_REPLICATION returns the `Sender` for its stream."""
     check_failed_block(session, None)
     if not session.in_block:
         shared_snapshots.end_exports(session)
@@ -133,12 +134,12 @@ async def _create(session: TransactionControl, words: _Words) -> Outcome:
     if not words.take("LOGICAL"):
         raise physical() if words.take("PHYSICAL") else _syntax_error()
     plugin, snapshot = words.value(), "export"
-    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # no transaction is ever prepared
+    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # prepared transactions do not exist
         snapshot = _OLD_OPTIONS.get(word, snapshot)
     options = words.options()
     snapshot = options.pop("snapshot", snapshot)
     if is_on(options, "failover"):
-        raise unsupported("a slot with FAILOVER", hint="Every slot outlives the loss of a node.")
+        raise unsupported("a slot with FAILOVER", hint="Every slot already survives the loss of a node.")
     if options.keys() - {"two_phase", "failover"} or snapshot not in _OLD_OPTIONS.values():
         raise QueryError("unrecognized option or value of CREATE_REPLICATION_SLOT", "22023")
     if (snapshot == "use") != session.in_block and snapshot != "nothing":
@@ -167,7 +168,7 @@ async def _start(session: TransactionControl, words: _Words) -> Sender:
     try:
         wanted = options_of(session.catalog, options)
         if lsn_of(asked) > await session.coordinator.oracle.next():
-            raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
+            raise QueryError(f"position {asked.upper()} is ahead of this cluster's current position", "22023")
         decoder = await Decoder.open(session, wanted, slot, Timestamp(lsn_of(asked)))
         return Sender(session, slots, slot, decoder)
     except BaseException:

@@ -1,13 +1,18 @@
-"""Turns the commits of a database into messages of pgoutput: whole transactions, in the order of their timestamps.
+"""Decodes the commits of a database into pgoutput messages, as whole transactions in timestamp order.
 
-One feed follows the published tables, their journal and the catalog. So the decoder has the catalog as it was at each
-commit, and reads old rows by the definitions that they had then. When other storages are published, the feed switches
-to those. Storages that a transaction makes are not in the feed, and their changes follow the others (`replacements`).
+A single change feed covers the published tables, their journal and the catalog. The decoder therefore has the catalog
+as of each commit, and decodes old rows with the definitions they had then. The feed delivers *hints*, each the
+timestamp and key of a committed row. The *journal* records what row versions cannot show, such as the intermediate
+changes (*steps*) of a row within a transaction.
 
-A commit's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are sent as
-one transaction.
+A *storage* is the key space that holds a table's rows, like a relfilenode. When the set of published storages changes,
+the feed switches to the new set. Storages that a transaction creates are not in the feed yet, so their changes are sent
+after the others (`replacements`).
 
-Invariant: the changes of a transaction, and their order, depend only on what is stored.
+A commit's position is its timestamp minus one, and its end position is the timestamp. Commits that share a timestamp
+are sent as one transaction.
+
+Invariant: the changes of a transaction, and their order, depend only on stored data.
 """
 
 from __future__ import annotations
@@ -54,7 +59,7 @@ _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", 
 Batches = AsyncGenerator[list[bytes]]
 type Portions[T] = AsyncIterator[list[T]]
 Noted = tuple[SentTable, journal.Step] | journal.Message
-"""An entry of the journal that the consumer wants."""
+"""A journal entry that must be sent to the consumer."""
 
 
 def _of_catalog(key: bytes) -> bool:
@@ -62,7 +67,7 @@ def _of_catalog(key: bytes) -> bool:
 
 
 class Decoder:
-    """Decodes the changes of one slot. Make it with `open`, use it on a preemptible stack, and close it."""
+    """Decodes the changes of one slot. Create it with `open`, use it on a preemptible stack, and close it."""
 
     _era: Era
     _feed: Feed
@@ -74,32 +79,34 @@ class Decoder:
         self._asked = asked
         self.positions = Positions(slot, asked)
         self._start = max(asked, slot.confirmed)
-        """The consumer already has the transactions up to here.
+        """The consumer already has the transactions up to this position.
 
-        They are decoded, because positions count their rows.
+        They are still decoded, because later row positions depend on counting their rows.
         """
         self._is_start_checked = asked <= slot.confirmed
-        """Whether `_start` is known to be no row's position plus its size, which may lie beyond that row's commit."""
+        """Whether `_start` is known not to be a row's position plus its size, a sum that can exceed the row's
+        commit.
+        """
         self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock = session.coordinator, session.instance.clock
         self._wants_emitted = options.messages
         self._alone: journal.Message | None = None
-        """The emitted message at the current timestamp that belongs to no transaction."""
+        """The non-transactional emitted message at the current timestamp, if any."""
         shown = {name: session.settings.show(name) for name in _OF_TEXT}
         self._form_of = partial(_form_of, shown, options.binary, session.context())
         self._encoding = session.settings.client_encoding
         self._described: dict[int, bytes] = {}
         self._former_names: Mapping[int, journal.Renamed] = {}
-        """The names by which subscribers know the tables that the current transaction has changed and renamed."""
+        """The previous names, which subscribers use, of the tables that this transaction changed and renamed."""
         self._messages: list[bytes] = []
         self._timestamp = slot.kept
         self._now_us = 0
         self.is_inside = False
-        """Whether a transaction has begun, and has yet to end."""
+        """Whether BEGIN has been produced for a transaction, but not yet COMMIT."""
 
     @classmethod
     async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
-        """Open a decoder that sends a slot's changes after `asked`. Raises: 72000 if they are no longer kept."""
+        """Open a decoder for a slot's changes after `asked`. Raises: 72000 if they have been garbage collected."""
         decoder = cls(session, options, slot, asked)
         await decoder._open_feed()
         return decoder
@@ -114,24 +121,24 @@ class Decoder:
 
     @property
     def sent(self) -> Timestamp:
-        """The position up to which the consumer has everything, once it has received the batches so far.
+        """The position up to which the consumer has everything, once it has received all batches so far.
 
-        PeerDB comes back with a keepalive's position plus one, so that position has to be decoded too.
+        PeerDB resumes at a keepalive's position plus one, so that position must already be decoded too.
         """
         if not self._is_start_checked:
             return self._slot.confirmed
         return max(Timestamp(self.position - 1), self.positions.last_commit, self._start)
 
     def close(self) -> None:
-        """Close the feed, so that it no longer keeps old versions."""
+        """Close the feed, so that it stops retaining old versions."""
         self._feed.close()
 
     async def wait(self, seconds: float) -> None:
-        """Wait until something may have been committed, but no longer than `seconds`."""
+        """Wait until there may be a new commit, for at most `seconds`."""
         await self._feed.wait(seconds)
 
     async def messages(self, last: Timestamp = INFINITY) -> Batches:
-        """Yield, in batches, all that was committed before this call, up to `last`."""
+        """Yield batches of messages for everything that was committed before this call, up to `last`."""
         while True:
             is_checked = self._is_start_checked
             async with aclosing(self._decode_until(last if is_checked else self._start)) as batches:
@@ -142,12 +149,12 @@ class Decoder:
             await self._check_start()
 
     async def _check_start(self) -> None:
-        """Rewind if the consumer has resumed at the end of a large row. Everything up to `_start` is decoded."""
+        """Rewind if the consumer resumed at the end of a large row. Everything up to `_start` must be decoded."""
         slot, positions = self._slot, self.positions
         start = max(slot.confirmed, Timestamp(positions.meant_by(self._start)))
         if start < self._start != positions.last_commit:
             kept, numbering = positions.restart(slot.confirmed, self.position)
-            if kept > slot.kept:  # the slot may have released the versions before that
+            if kept > slot.kept:  # the slot may have released the older versions
                 slot = replace(slot, kept=kept, numbering=numbering)
             self._start, self.position, self.positions = start, slot.kept, Positions(slot, self._asked)
             former = self._feed
@@ -176,7 +183,7 @@ class Decoder:
         self.position = feed.position
 
     async def _decode_small(self, hints: Sequence[Hint]) -> None:
-        """Decode several transactions together. All their hints are given, and none has changed the catalog."""
+        """Decode several transactions together. `hints` must contain all their hints, and no catalog changes."""
         era = self._era
         read = await read_changes(self._coordinator.client, [hint for hint in hints if era.spans.table_of(hint[1])])
         changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
@@ -186,7 +193,7 @@ class Decoder:
             entries = journal.EntryReader().read(key for _, key in own if self._is_piece(key))
             journaled = self._wanted(entries, era.storages, era.sent)
             async for _ in self._rows(partial(_at_once, found), partial(_at_once, journaled)):
-                pass  # all go out in one batch
+                pass  # everything is sent in one batch
             self._commit()
 
     async def _decode_one(self, timestamp: Timestamp) -> Batches:
@@ -211,7 +218,7 @@ class Decoder:
         unnoted = [table for table in tables if not replacements.has(table.id)]
         refilled = [new.sent(table.id) for table in unnoted if _is_refilled(before[table.id], table)]
         left_out: set[int] = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
-        # Without an entry, the rows of a former storage may have layouts that neither catalog knows.
+        # Without a journal entry, the rows of a previous storage can have layouts that are in neither catalog.
         left_out |= replacements.unpublished
         journaled = followed.copy()
         for oid in new.changed if redefined else ():
@@ -251,7 +258,7 @@ class Decoder:
         changes: Callable[[], Portions[tuple[SentTable, Change]]],
         entries: Callable[[], Portions[Noted]],
     ) -> AsyncIterator[None]:
-        """Send a transaction's rows, and yield after each portion. Both arguments are called once for each pass."""
+        """Send a transaction's rows, yielding after each chunk. Both arguments are called once per pass."""
 
         async def net(part: Callable[[bytes, bytes | None, bytes | None], Versions]) -> AsyncIterator[None]:
             for send in Order(self._send).passes():
@@ -305,7 +312,7 @@ class Decoder:
     def _wanted(
         self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
     ) -> list[Noted]:
-        """Keep the emitted messages that the consumer wants, and the steps in `storages`, which maps them to tables."""
+        """Select the emitted messages, if requested, and the steps in `storages`, which maps storages to table OIDs."""
         wanted: list[Noted] = []
         for entry in entries:
             if isinstance(entry, journal.Step) and entry.storage in storages:
@@ -317,7 +324,7 @@ class Decoder:
     # ---- new storages ----------------------------------------------------------------------------
 
     async def _send_replaced(self, followed: Container[int], replacement: Replacement) -> AsyncIterator[None]:
-        """Send the changes in the storages that a statement has taken from their tables, and then its TRUNCATE."""
+        """Send the changes in the storages that a statement replaced, followed by the statement's TRUNCATE."""
         entry, era, emptied, origins, end = replacement
         async for _ in self._send_storages(followed, era, origins, end):
             yield
@@ -327,7 +334,7 @@ class Decoder:
     async def _send_storages(
         self, followed: Container[int], era: Era, origins: Mapping[int, Origin], end: Hint
     ) -> AsyncIterator[None]:
-        """Send the changes in the storages of some tables, except the `followed` ones. They lie before `end`."""
+        """Send the changes before `end` in the storages of the tables in `origins`, except the `followed` storages."""
         oids = [oid for oid in origins if oid in era.tables and storage_number(era.tables[oid]) not in followed]
         if not oids:
             return
@@ -343,7 +350,7 @@ class Decoder:
                 yield
 
     def _send_truncate(self, tables: Sequence[SentTable], *, restart: bool) -> None:
-        # As in PostgreSQL, the TRUNCATE of a partition is not sent where its rows go out as another table's.
+        # As in PostgreSQL, a partition's TRUNCATE is not sent if its rows are published under an ancestor's name.
         emptied = [one for one in tables if "truncate" in one.actions and one.oid == one.table.id]
         for one in emptied:
             self._describe(one, identifies=False)
@@ -351,9 +358,10 @@ class Decoder:
             self._add(pgoutput.truncate([one.oid for one in emptied], restart=restart))
 
     async def _send_emptying(self, old: Era, tables: Sequence[SentTable]) -> Batches:
-        """Send the TRUNCATE or the deletes that remove the rows which these tables had before the transaction.
+        """Send the TRUNCATE or the deletes that remove the rows these tables had before the transaction.
 
-        The journal has no entry for them: they were not yet published then, or the cluster's version was below 0.7.
+        The journal has no entry for these tables, because they were not published yet or the cluster version was below
+        0.7.
         """
         emptied: list[SentTable] = []
         for one in tables:
@@ -385,7 +393,7 @@ class Decoder:
                 yield self._take_messages()
 
     def _send_new_rows(self, era: Era, oids: Sequence[int], bounds: tuple[Hint, Hint]) -> AsyncIterator[None]:
-        """Send all rows of these tables' new storages as inserts, whichever transaction has written them."""
+        """Send all rows in these tables' new storages as inserts, regardless of which transaction wrote them."""
         timestamp, storages = self._timestamp, {storage_number(era.tables[oid]): oid for oid in oids}
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
@@ -422,7 +430,7 @@ class Decoder:
         timestamp = self._timestamp
         if not self.is_inside:
             self.is_inside, self._now_us = True, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
-            number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
+            number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest transaction IDs are reserved in PostgreSQL
             self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
 
     def _describe(self, table: SentTable, *, identifies: bool) -> None:
@@ -432,7 +440,7 @@ class Decoder:
         description = table.description(self._former_names.get(oid), identifies=identifies)
         if self._timestamp > self._start and self._described.get(oid) != description:
             self._described[oid] = description
-            self._put(0, description)  # a replay describes tables at other places, so this takes no position
+            self._put(0, description)  # consumes no position, because a replay sends descriptions at other points
 
     def _add(self, message: bytes) -> None:
         self._put(self.positions.take(self._timestamp, len(message)), message)
@@ -444,7 +452,7 @@ class Decoder:
     def _commit(self) -> None:
         timestamp, alone, self._alone = self._timestamp, self._alone, None
         if self.is_inside:
-            if alone is not None:  # a transaction shares its timestamp, and only one of them can end there
+            if alone is not None:  # it shares a transaction's timestamp, and only one of them can end there
                 self._emit(alone)
             self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, self._committed_us()))
@@ -461,7 +469,7 @@ class Decoder:
 
 
 def _form_of(shown: Mapping[str, str], binary: bool, context: ExecContext, catalog: CatalogSnapshot) -> Format:
-    """Return the format of an era's values. Enums are written with the labels that they had then."""
+    """Return the output format for an era. Enum values use the labels that they had in that era."""
     settings = Settings(shown)
     functions = CatalogFunctions(catalog, (), settings)
     settings.catalog_now = lambda: functions
@@ -475,7 +483,7 @@ def _same_storage(one: Era, other: Era, oid: int) -> bool:
 
 
 def _small_ones(due: list[Hint]) -> list[Hint]:
-    """Return the hints of the first transactions that are complete in `due`, and have not changed the catalog."""
+    """Return the hints of the leading transactions that are complete in `due` and do not change the catalog."""
     cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
     return due[: bisect_left(due, (cut, b""))]
 
@@ -497,12 +505,12 @@ def _whole_change(key: bytes, before: bytes | None, after: bytes | None) -> Vers
 
 
 def _is_refilled(before: Table | None, table: Table) -> bool:
-    """Whether a table is new, or has a new storage with other rows. A mere rewrite keeps the same rows."""
+    """Whether a table is new, or has a new storage with different rows. A plain rewrite keeps the same rows."""
     return before is None or max(table.truncated_epoch, table.written_epoch) > before.epoch
 
 
 def _is_only_emptied(before: Table | None, table: Table) -> bool:
-    """Whether a table was truncated, and what was written before that can be read by its former definition."""
+    """Whether a table was truncated, and its earlier writes can be decoded with its previous definition."""
     return before is not None and table.truncated_epoch > before.epoch and table.layouts == before.layouts
 
 

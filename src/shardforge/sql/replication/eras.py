@@ -1,6 +1,6 @@
-"""What a decoder knows between two changes of the catalog: the definitions of that time, and the published tables.
+"""Tracks the catalog and the published tables for each *era*, the interval between two catalog changes.
 
-The first era takes the process's own catalog back to the slot's position. Each later one reads only what has changed.
+The first era rewinds the process's own catalog to the slot's position. Each later era reads only what has changed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ type FormOf = Callable[[CatalogSnapshot], Format]
 
 
 class Spans:
-    """The `Keys` that a feed follows: the rows of some tables, and perhaps the catalog and the journal."""
+    """The `Keys` that a feed covers: the rows of some tables, and optionally the catalog and the journal."""
 
     def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
         self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
@@ -39,37 +39,37 @@ class Spans:
         self._only = next((IndexSpace(one, one.indexes[0]) for one in tables if len(tables) == 1 and not more), None)
 
     def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
-        """Return the function by which a scan of one table seeks past the others."""
+        """Return the function that lets a scan of a single table seek past the keys of other tables."""
         return None if self._only is None else self._only.onward()
 
     def owner_filter(self) -> bytes:
-        """Return the remote filter that does the same at another node."""
+        """Return the equivalent filter for a scan on another node."""
         return b"" if self._only is None else self._only.owner_filter()
 
     def whole(self) -> list[Bounds]:
-        """Return the spans in the order of their keys."""
+        """Return the spans in key order."""
         return sorted(self._spans)
 
     def owner(self) -> Callable[[bytes], bool] | None:
-        """Return a test for the keys of these tables if colocated ones share their spans, and otherwise None."""
+        """Return a predicate for the keys of these tables if they share spans with colocated tables, or else None."""
         return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
 
     def infix(self) -> bytes:
-        """Return the bytes that all these keys contain. The keys of several tables have none in common."""
+        """Return the bytes that all these keys contain. The keys of different tables have none in common."""
         return b""
 
 
 class Era:
-    """The tables that are published between two changes of the catalog."""
+    """The catalog and the published tables between two catalog changes."""
 
     def __init__(
         self, catalog: CatalogSnapshot, names: Collection[str], form_of: FormOf, old: Era | None = None
     ) -> None:
-        """`old` is the era before this one."""
+        """`old` is the previous era."""
         self.catalog: CatalogSnapshot = catalog
         self.tables: SharedMap[int, Table] = old.tables.copy() if old else SharedMap()
         self.storages: SharedMap[int, int] = old.storages.copy() if old else SharedMap()
-        """The oids of the tables, by the numbers of their storages."""
+        """Table OIDs by storage number."""
         self._by: SharedMap[int, list[Published]] = old._by.copy() if old else SharedMap()
         self._names, self._form_of = names, form_of
         self._form: Format | None = None
@@ -82,17 +82,17 @@ class Era:
             self._coverages = [Coverage(publication) for publication in self._wanted]
             changed = set(self.tables).union(*(coverage.candidates(catalog) for coverage in self._coverages))
         self.changed: list[int] = sorted(changed)
-        """All other tables are defined and published as in the era before."""
+        """The tables whose definition or publication may differ from the previous era."""
         self._look_at_changed()
         self._spans: Spans | None = old._spans if old is not None and old.storages == self.storages else None
 
     def after(self, changes: Sequence[Change]) -> Era:
-        """Return the era that follows some changes of the catalog, or this one if there are none."""
+        """Return the era that follows the given catalog changes, or this era if there are none."""
         return Era(self.catalog.advanced(changes), self._names, self._form_of, self) if changes else self
 
     @property
     def spans(self) -> Spans:
-        """What a feed follows. It is the same object while the storages are the same."""
+        """The spans for the feed. The same object is returned for as long as the storages are unchanged."""
         if self._spans is None:
             self._spans = Spans(self.tables.values(), CATALOG, *journal.spans(self.catalog.database.id))
         return self._spans
@@ -108,13 +108,14 @@ class Era:
                 self.storages[storage_number(table)] = table.id
 
     def changed_tables(self) -> list[Table]:
-        """Return the published tables among `changed`, the oldest first."""
+        """Return the published tables in `changed`, oldest first."""
         return [self.tables[oid] for oid in self.changed if oid in self.tables]
 
     def sent(self, oid: int, later: Table | None = None) -> SentTable:
-        """Return the object that makes a published table's messages.
+        """Return the `SentTable` that builds a published table's messages.
 
-        `later` is the table after it has left the publications. Its rows may then have that one's layouts too.
+        `later` is the table's definition after it left the publications. Its rows can then use that definition's
+        layouts too.
         """
         table = self.tables[oid]
         known = oid, len((later or table).layouts)

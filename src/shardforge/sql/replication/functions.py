@@ -29,14 +29,14 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 
 type Row = tuple[int, int, bytes]
-"""A position, the number of a transaction, and a message of pgoutput."""
+"""A position, a transaction ID, and a pgoutput message."""
 
 MEMORY_BYTES: Final = limits.declare(__name__, "MEMORY_BYTES", 1 << 20, small=200)
-"""The rows go to a temporary file whenever their messages take more than this."""
+"""Rows spill to a temporary file whenever their messages exceed this size."""
 
 
 class _Answer:
-    """The rows of one call. All are read before the first is returned, so the slot is free while they are used."""
+    """The result rows of one call. All are read before any is returned, so the slot is free while they are consumed."""
 
     def __init__(self, spill: SpillSpace) -> None:
         self._spill = spill
@@ -45,16 +45,13 @@ class _Answer:
         self._bytes = 0
 
     async def fill(self, decoder: Decoder, last: Timestamp, enough: int | None) -> Timestamp:
-        """Read whole transactions up to `last`, or until there are `enough` rows.
-
-        Return the position where they end.
-        """
+        """Read whole transactions up to `last`, or until there are `enough` rows. Returns their end position."""
         count = number = position = 0
         async with aclosing(decoder.messages(last)) as batches:
             async for batch in batches:
                 for message in each(batch):
                     kind = message[pgoutput.DATA_HEADER]
-                    position = pgoutput.read_data_header(message)[0] or position  # a table's description has none
+                    position = pgoutput.read_data_header(message)[0] or position  # a table description has none
                     number = pgoutput.read_number(message) if kind == pgoutput.BEGIN else number
                     self._add((position, number, message[pgoutput.DATA_HEADER :]))
                     count += 1
@@ -85,12 +82,12 @@ class ReplicationFunctions:
     async def changes(
         self, name: str, last: int | None, enough: int | None, given: Mapping[str, str], *, consumes: bool
     ) -> Iterator[Row]:
-        """Return what a stream of the slot would send now, and move the slot if the call `consumes` that.
+        """Return what streaming from the slot would send now. With `consumes`, also advance the slot past it.
 
-        A `last` or `enough` of 0 or None sets no limit. Raises the errors of START_REPLICATION.
+        A `last` or `enough` of 0 or None means no limit. Raises the same errors as START_REPLICATION.
         """
         session, slots = self._session, SessionSlots(self._session)
-        if consumes and ATTEMPT in session.savepoints:  # its second run would miss the changes
+        if consumes and ATTEMPT in session.savepoints:  # a retry of the statement would miss the changes
             hint = "Store the changes with a plain INSERT ... SELECT first, or peek at them and advance the slot."
             raise unsupported("consuming a slot in a statement that locks rows or has changes in WITH", hint=hint)
         slot, answer = await slots.take(name), _Answer(session.instance.spill)
@@ -108,11 +105,11 @@ class ReplicationFunctions:
         return iter(answer)
 
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
-        """Write a message for the slots of the database, and return a position. Raises: 25006, 53100."""
+        """Write a message for the database's slots, and return a position. Raises: 25006, 53100."""
         session, coordinator = self._session, self._session.coordinator
         if session.in_recovery or (transactional and session.read_only):
             raise read_only.refusal("pg_logical_emit_message()", session.read_only_hint)
-        coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass
+        coordinator.check_room()  # journal entries are deletions, which are otherwise allowed on a full disk
 
         async def write(transaction: Transaction) -> Transaction:
             write_entries(transaction, session.catalog.database.id, [Message(prefix, content, transactional)])

@@ -1,4 +1,4 @@
-"""The options of pgoutput, which START_REPLICATION and the functions that read a slot both take."""
+"""Validates the pgoutput options, for both START_REPLICATION and the functions that read a slot."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 TEXT_MAX: Final = 100_000
-"""The most characters of a command, and of a list of publications."""
+"""The maximum length, in characters, of a command or a list of publications."""
 _KNOWN: Final = ("proto_version", "publication_names", "binary", "messages", "streaming", "two_phase", "origin")
 _VERSION_MAX: Final = 4
 
@@ -25,19 +25,19 @@ class Options(NamedTuple):
 
 
 def is_on(given: Mapping[str, str], name: str) -> bool:
-    """Whether a switch is given with a value other than off."""
+    """Whether a Boolean option is present with a value other than off."""
     return given.get(name, "off").lower() not in ("off", "false", "0")
 
 
 def options_of(catalog: CatalogSnapshot, given: Mapping[str, str]) -> Options:
-    """Check the options that a consumer has given by name, and return them. Raises: 22023, 0A000, 42704, 54000."""
+    """Validate and return the options that a consumer has passed. Raises: 22023, 0A000, 42704, 54000."""
     for name, value in given.items():
         if name not in _KNOWN:
             raise QueryError(f"unrecognized pgoutput option: {abridged(name)}", "22023")
         if len(value) > TEXT_MAX:
             raise QueryError(f"the value of pgoutput option {name} is too long", "54000")
     if given.get("origin", "any").lower() != "any":
-        raise unsupported("an origin other than any", hint="A change does not keep where it came from.")
+        raise unsupported("an origin other than any", hint="Changes do not record their origin.")
     version = given.get("proto_version", "0")
     if version not in map(str, range(1, _VERSION_MAX + 1)):
         raise QueryError(

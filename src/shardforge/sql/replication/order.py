@@ -1,11 +1,12 @@
-"""Puts the changes of a transaction into an order that a subscriber can apply, though it checks unique keys row by row.
+"""Orders the changes of a transaction so that a subscriber that checks unique keys row by row can apply them.
 
-A feed gives only the net change of each row. Deletes are sent first and inserts last. Between them come the steps of
-the journal (`sql.catalog.replication.journal`), in the order in which they were made. Emitted messages, and the late
-steps between them, follow all of this.
+A feed provides only the net change of each row. Deletes are sent first and inserts last. Between them come the *steps*,
+the individual changes recorded in the journal (`sql.catalog.replication.journal`), in their original order. Emitted
+messages follow all of this, interleaved with the *late* steps, which were made after a message.
 
-An update of a unique value is normally a step. It is not if the cluster's version or the publication is newer than the
-update. Then an update that gives up a value which another update takes is sent as a delete and a later insert.
+An update of a unique value is normally recorded as a step, unless the cluster version or the publication is newer than
+the update. In that case, an update that frees a value which another update takes is sent as a delete and a later
+insert.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ type Versions = tuple[bytes | None, bytes | None]
 """A stored row before and after a change. Both are None where there is no change."""
 
 TAKEN_MAX: Final = 200_000
-"""If the updates of a transaction take more unique values, each value counts as taken."""
+"""The maximum number of newly taken unique values to track per transaction. Beyond it, all values count as taken."""
 _APART: Final = {"insert", "delete"}
-"""The actions that an update needs to be sent in two parts."""
+"""The actions that must be published for an update to be split into a delete and an insert."""
 
 
 class Order:
@@ -34,12 +35,12 @@ class Order:
     def __init__(self, send: Send) -> None:
         self._send = send
         self._taken: set[bytes] | None = set()
-        """The unique keys that updates take, or None if they are too many to keep."""
+        """The unique keys that updates take, or None if there are too many to track."""
         self._moves = 0
         self._inserts = False
 
     def passes(self) -> Iterator[Pass]:
-        """Yield the passes that are needed. One is enough unless a table has a unique index beside its primary key."""
+        """Yield the passes that are needed. One is enough unless a table has a secondary unique index."""
         yield self._first
         if self._moves:
             yield self._give_up
@@ -90,26 +91,26 @@ class Order:
 
 
 class _Row:
-    """What the replay knows of a key that has steps."""
+    """The replay's state for a key that has steps."""
 
     def __init__(self, first: bytes | None, *, written: bool) -> None:
         self.first = first
-        """The row that the first step has found at the key."""
+        """The row at this key before its first step."""
         self.written = written
         """Whether `first` may differ from the row before the transaction."""
         self.unsent = written and first is not None
-        """Whether the row is new, and has yet to be inserted."""
+        """Whether the row is new and its insert has not been sent yet."""
         self.last = first
         self.late = False
-        """Whether its last step is a late one."""
+        """Whether the key's last step is a late step."""
 
 
 class Replay:
-    """Sends a transaction's steps, between the changes that are known only from the versions of rows.
+    """Interleaves a transaction's steps with the changes that are known only from row versions.
 
-    The caller gives all steps to `learn`, sends the `earlier` changes, calls `send` for each step, and sends the
-    `later` changes. For a late step it calls only `prepare` at that point. It sends the late steps afterwards, and then
-    the `last` changes.
+    The caller passes all steps to `learn`, sends the `earlier` changes, calls `send` for each step, and sends the
+    `later` changes. For a late step it calls only `prepare` at that point. It sends the late steps afterwards, followed
+    by the `last` changes.
     """
 
     def __init__(self, send: Send) -> None:
@@ -122,7 +123,7 @@ class Replay:
         return bool(self._rows)
 
     def learn(self, table: SentTable, step: Step) -> None:
-        """Note which keys the next step concerns."""
+        """Record the keys that the next step affects."""
         if step.old is not None and step.part is not Part.ARRIVES:
             row = self._row(table.key_of(step.old), step.old, written=step.rewrites)
             row.last, row.late = None, step.late
@@ -137,7 +138,7 @@ class Replay:
         return row
 
     def earlier(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """Return the key's update or delete that comes before all steps. It may free a value that a step takes."""
+        """Return the key's update or delete that precedes all steps. It can free a value that a step takes."""
         row = self._rows.get(key)
         if before is None or (row is not None and not row.written):
             return None, None
@@ -169,10 +170,10 @@ class Replay:
             self._send(table, table.delete(old))
 
     def later(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """Return the key's change that comes after the steps.
+        """Return the key's change that follows the steps.
 
-        That is the insert of a key without steps, or the rest of a change whose steps have ended early. They end early
-        while a table is in no publication.
+        That is either the insert of a key without steps, or the remainder of a change whose steps stop early. Steps are
+        not recorded while a table is in no publication.
         """
         row = self._rows.get(key)
         if row is None:
@@ -180,13 +181,16 @@ class Replay:
         return (None, None) if row.late or row.last == after else (row.last, after)
 
     def last(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """Return what is left of the change of a key whose late steps have ended early."""
+        """Return the remainder of the change for a key whose late steps stop early."""
         row = self._rows.get(key)
         return (row.last, after) if row is not None and row.late and row.last != after else (None, None)
 
 
 def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
-    """Return a row before and after, as the subscriber sees it. An update may move it across the row filter."""
+    """Return the old and new row as the subscriber sees them.
+
+    An update can move a row into or out of the row filter.
+    """
     action = "insert" if before is None else "delete" if after is None else "update"
     if action not in table.actions:
         return None, None

@@ -1,8 +1,8 @@
-"""Pauses a subscription at a position of its source, so that a client can take equal snapshots at both sides.
+"""Pauses a subscription at a source position, so that a client can take matching snapshots on both sides.
 
-A pause lies in the worker's memory and ends by itself, so a client that dies leaves nothing behind. A new controller
-knows nothing of it. The client therefore asks again after its snapshot: the stored position never goes back, so a
-subscription that was at a position before and after was there in between.
+A pause is held in the worker's memory and expires, so a client that dies leaves nothing behind. It is lost if the
+controller changes, so the client checks again after taking its snapshot. The stored position never decreases, so a
+subscription that was at the same position before and after the snapshot was there throughout.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 
 LEASE_NS: Final = 10_000_000_000
-"""How long a pause lasts unless the client asks for it again."""
+"""How long a pause lasts unless the client renews it."""
 
 
 async def _pause(instance: Instance, asked: tuple[int, int, int]) -> int:
-    """Pause the worker here. Return the position before which it has applied everything, or 0 if there is none."""
+    """Pause the worker in this process. Returns the position before which it has applied everything, or 0 if none."""
     subscription, position, lease_ns = asked
     attempts, receiving = instance.attempts.get(subscription), instance.receiving.get(subscription)
     if attempts is None:
@@ -44,7 +44,10 @@ def _subscription(session: SessionState, name: str) -> int:
 
 
 async def pause(session: SessionState, name: str, position: int) -> Literal["before", "at", "beyond"]:
-    """Hold back the commits at `position` or later, and return where the tables are. Raises: 42501, 42704."""
+    """Hold back commits at or after `position`, and return where the tables are relative to it.
+
+    Raises: 42501, 42704.
+    """
     subscription = _subscription(session, name)
     reached = max(await PAUSE.ask_all(session.instance, (subscription, position, LEASE_NS)))
     copied = (await positions.subscribed_tables(session.coordinator, subscription)).values()
@@ -56,5 +59,5 @@ async def pause(session: SessionState, name: str, position: int) -> Literal["bef
 
 
 async def resume(session: SessionState, name: str) -> None:
-    """End a pause before its lease runs out. Raises: 42501, 42704."""
+    """End a pause before its lease expires. Raises: 42501, 42704."""
     await PAUSE.ask_all(session.instance, (_subscription(session, name), 0, 0))

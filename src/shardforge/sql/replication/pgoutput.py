@@ -1,4 +1,4 @@
-"""Writes and reads the messages of logical replication. PURE. Times are microseconds since 2000.
+"""Encodes and decodes logical replication messages. PURE. Times are microseconds since 2000.
 
 Source: PostgreSQL 15, chapters 55.4 (streaming replication) and 55.9 (logical replication message formats).
 """
@@ -23,9 +23,9 @@ TRUNCATE: Final = ord("T")
 MESSAGE: Final = ord("M")
 OF_ROWS: Final = (INSERT, UPDATE, DELETE)
 LSN_FORM: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
-"""The texts that `lsn_of` can read."""
+"""The format that `lsn_of` accepts."""
 DATA_HEADER: Final = 25
-"""The bytes of a data message before the message of pgoutput that it carries."""
+"""The size of the header that precedes the pgoutput message in a data message."""
 
 _NULL: Final = ord("n")
 _UNCHANGED: Final = ord("u")
@@ -42,7 +42,7 @@ _TYPE: Final = struct.Struct("!Ii")
 
 
 class Unchanged:
-    """A large value that an update has left as it was, and that the source has not sent."""
+    """A marker for a TOASTed value that an update did not change, and that the source therefore did not send."""
 
 
 UNCHANGED: Final = Unchanged()
@@ -59,7 +59,7 @@ class Attribute(NamedTuple):
 
 
 class Relation(NamedTuple):
-    """A published table. It is described before its first change, and again when it has changed."""
+    """The description of a published table. It is sent before the table's first change, and again when it changes."""
 
     oid: int
     schema: str
@@ -75,7 +75,7 @@ class RowChange(NamedTuple):
     kind: int
     relation: int
     old: Values | None
-    """The row's identity, or None if `new` has the same."""
+    """The row's old replica identity, or None if it is the same in `new`."""
     new: Values | None
 
 
@@ -83,7 +83,7 @@ class RowChange(NamedTuple):
 
 
 def data_header(position: int, now_us: int) -> bytes:
-    """Make the beginning of a data message."""
+    """Encode the header of a data message."""
     return _DATA.pack(b"w", position, position, now_us)
 
 
@@ -94,7 +94,7 @@ def read_data_header(message: bytes) -> tuple[int, int]:
 
 
 def keepalive(position: int, now_us: int, *, answer: bool) -> bytes:
-    """Make a keepalive, which says that everything up to a position was sent."""
+    """Encode a keepalive, which reports that everything up to `position` has been sent."""
     return _KEEPALIVE.pack(b"k", position, now_us, answer)
 
 
@@ -105,14 +105,14 @@ def read_keepalive(message: bytes) -> tuple[int, int]:
 
 
 def status(received: int, flushed: int, now_us: int, *, answer: bool) -> bytes:
-    """Make the message that says how far the consumer is. `answer` asks for a keepalive."""
+    """Encode a status update with the consumer's progress. `answer` requests a keepalive in reply."""
     return _STATUS.pack(b"r", received, flushed, flushed, now_us, answer)
 
 
 def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
-    """Return a consumer's written, flushed and applied positions, and whether it wants an answer.
+    """Return a consumer's written, flushed and applied positions, and whether it requests a reply.
 
-    Return None for a standby's feedback. Raises: 08P01.
+    Returns None for a hot standby feedback message. Raises: 08P01.
     """
     if message[:1] == b"h":
         return None
@@ -125,12 +125,12 @@ def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
 
 
 def lsn_text(position: int) -> str:
-    """Write a position in the form that commands and messages use."""
+    """Format a position as an LSN string."""
     return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
 
 
 def lsn_of(text: str) -> int:
-    """Read a position that `lsn_text` has written."""
+    """Parse an LSN string."""
     high, _, low = text.partition("/")
     return int(high, 16) << 32 | int(low, 16)
 
@@ -139,35 +139,35 @@ def lsn_of(text: str) -> int:
 
 
 def begin(commit: int, commit_us: int, number: int) -> bytes:
-    """Make the BEGIN of a transaction whose commit is at the position `commit`."""
+    """Encode the BEGIN of a transaction that commits at the position `commit`."""
     return _BEGIN.pack(b"B", commit, commit_us, number)
 
 
 def read_begin(message: bytes) -> int:
-    """Return the position of the commit from a transaction's BEGIN."""
+    """Return the commit position from a BEGIN message."""
     position: int = _BEGIN.unpack_from(message, DATA_HEADER)[1]
     return position
 
 
 def read_number(message: bytes) -> int:
-    """Return the number of the transaction from its BEGIN."""
+    """Return the transaction ID from a BEGIN message."""
     number: int = _BEGIN.unpack_from(message, DATA_HEADER)[3]
     return number
 
 
 def commit(position: int, end: int, commit_us: int) -> bytes:
-    """Make the COMMIT of a transaction."""
+    """Encode the COMMIT of a transaction."""
     return _COMMIT.pack(b"C", 0, position, end, commit_us)
 
 
 def read_commit(message: bytes) -> tuple[int, int]:
-    """Return the position behind the transaction, and the time of its commit."""
+    """Return a transaction's end position and commit time."""
     _, _, _, end, commit_us = _COMMIT.unpack_from(message, DATA_HEADER)
     return end, commit_us
 
 
 def emitted_header(position: int, prefix: bytes, size: int, *, transactional: bool) -> bytes:
-    """Make the beginning of a message of pg_logical_emit_message, whose content has `size` bytes."""
+    """Encode the header of a pg_logical_emit_message message whose content is `size` bytes long."""
     return _MESSAGE.pack(b"M", transactional, position) + prefix + b"\0" + size.to_bytes(4, "big")
 
 
@@ -182,7 +182,7 @@ def read_emitted(message: bytes) -> tuple[bool, int, str, bytes]:
 
 
 def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
-    """Make the description of a table."""
+    """Encode the description of a table."""
     names = encode(f"{table.schema}\0{table.name}\0{table.identity}")
     columns = [
         bytes([one.identifies]) + encode(f"{one.name}\0") + _TYPE.pack(one.type_oid, one.typmod)
@@ -192,7 +192,7 @@ def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
 
 
 def read_relation(message: bytes) -> Relation:
-    """Read the description of a table."""
+    """Decode the description of a table."""
     schema, at = _name(message, DATA_HEADER + 5)
     name, at = _name(message, at)
     identity, count, columns = chr(message[at]), int.from_bytes(message[at + 1 : at + 3], "big"), []
@@ -213,12 +213,12 @@ def _name(message: bytes, at: int) -> tuple[str, int]:
 
 
 def change_header(kind: bytes, oid: int) -> bytes:
-    """Make the beginning of an insert, an update or a delete. Rows follow, each behind `N`, `K` or `O`."""
+    """Encode the header of an insert, update or delete. The rows follow, each prefixed by `N`, `K` or `O`."""
     return _TAGGED.pack(kind, oid)
 
 
 def row(values: Sequence[bytes | None], form: bytes) -> bytes:
-    """Make a row whose values are text (`form` is `t`) or binary (`b`)."""
+    """Encode a row whose values are text (`form` is `t`) or binary (`b`)."""
     pieces = [len(values).to_bytes(2, "big")]
     for value in values:
         if value is None:
@@ -229,7 +229,7 @@ def row(values: Sequence[bytes | None], form: bytes) -> bytes:
 
 
 def read_change(message: bytes) -> RowChange:
-    """Read an insert, an update or a delete, whose values are text."""
+    """Decode an insert, update or delete whose values are in text format."""
     kind, at = message[DATA_HEADER], DATA_HEADER + 5
     oid = _read_uint32(message, DATA_HEADER + 1)
     old: Values | None = None
@@ -261,7 +261,7 @@ def _row(message: bytes, at: int) -> tuple[Values, int]:
 
 
 def truncate(oids: Sequence[int], *, restart: bool) -> bytes:
-    """Make a TRUNCATE of several tables."""
+    """Encode a TRUNCATE of several tables."""
     return struct.pack(f"!cIB{len(oids)}I", b"T", len(oids), _RESTART_IDENTITY * restart, *oids)
 
 

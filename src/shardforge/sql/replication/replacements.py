@@ -1,4 +1,7 @@
-"""The storages that a transaction's tables have passed through, as its journal tells them."""
+"""Reconstructs from the journal how a transaction replaced the storages of its tables.
+
+A storage is the key space that holds a table's rows. TRUNCATE, a bulk load and a rewrite each give a table a new one.
+"""
 
 from __future__ import annotations
 
@@ -20,42 +23,42 @@ from shardforge.sql.replication.tables import SentTable
 
 
 class Origin(NamedTuple):
-    """How a table has got a storage. The steps in that storage lie at `steps_from` or later."""
+    """How a table got a storage. The journal steps for that storage are at or after `steps_from`."""
 
     is_fresh: bool
-    """Whether it began empty, so that all its rows are inserts."""
+    """Whether the storage started empty, so that all its rows are inserts."""
     steps_from: Hint
 
 
 class Replacement(NamedTuple):
-    """A statement that has taken storages from tables, with the era in which it began."""
+    """A statement that replaced the storages of some tables, with the era in which it started."""
 
     entry: Replaced
     era: Era
     emptied: list[SentTable]
-    """The tables whose TRUNCATE is for the consumer."""
+    """The tables whose TRUNCATE must be sent to the consumer."""
     origins: dict[int, Origin]
-    """Those of the replaced storages, by their tables."""
+    """The origins of the replaced storages, by table OID."""
     end: Hint
 
 
 class Replacements:
-    """Collects the entries of one timestamp that DDL has written."""
+    """Collects the journal entries that DDL wrote at one timestamp."""
 
     def __init__(self, timestamp: Timestamp, old: Era, new: Era) -> None:
         self._old, self._new, self._start = old, new, (timestamp, b"")
         self.unpublished: set[int] = set()
-        """The tables that have left the consumer's publications unchanged. Their versions are not for it."""
+        """The tables that left the consumer's publications before being changed. Their row versions are not sent."""
         self.names: dict[int, Renamed] = {}
-        """The names under which renamed tables were first changed."""
+        """The name that each renamed table had when it was first changed."""
         self._reader = journal.EntryReader()
         self._entries: list[tuple[Replaced, Hint]] = []
         self._definitions: dict[int, deque[Definition]] = defaultdict(deque)
         self._last: dict[int, tuple[Origin, Hint]] = {}
-        """For each table, the origin of its storage, and the end of the entry that has told it."""
+        """For each table, the origin of its storage and the end of the journal entry that recorded it."""
 
     def read(self, piece: Hint) -> None:
-        """Take the next piece of the journal."""
+        """Process the next piece of the journal."""
         timestamp, key = piece
         for entry in self._reader.read([key]):
             if isinstance(entry, Replaced):
@@ -67,7 +70,7 @@ class Replacements:
                 self.names[entry.table] = replace(first, columns=entry.columns | first.columns)
 
     def in_order(self) -> Iterator[Replacement]:
-        """Yield the statements, once all pieces are read. Meanwhile `origin` follows them."""
+        """Yield the statements in order, after all pieces have been read. `origin` is updated as iteration proceeds."""
         eras: dict[int, Era] = {}
         for entry, end in self._entries:
             yield_point()
@@ -89,18 +92,21 @@ class Replacements:
             emptied = [sender.sent(oid) for oid in truncated if (sender := senders[oid])]
             yield Replacement(entry, era, emptied, {oid: self.origin(oid) for oid in tables}, end)
             for oid, cause in tables.items():
-                # The statement's triggers write before its entry, so the steps may begin behind the entry before it.
+                # A statement's triggers write before its entry, so the steps can start right after the previous entry.
                 steps_from = self._last[oid][1] if oid in self._last else self._start
-                # Subscribers that get no TRUNCATE keep their rows, and inserts would collide with those.
+                # Subscribers that receive no TRUNCATE keep their rows, and inserts would conflict with them.
                 is_hidden = senders[oid] is None and oid in self._old.tables
                 self._last[oid] = Origin(cause is not Cause.REWRITE and not is_hidden, steps_from), end
 
     def _is_transient(self, oid: int) -> bool:
-        """Whether the transaction has created and dropped a table. Its rows would stop a subscriber, which lacks it."""
+        """Whether the transaction both created and dropped a table.
+
+        Subscribers lack it, so its rows would stop them.
+        """
         return self._old.catalog.table_by_id(oid) is None and self._new.catalog.table_by_id(oid) is None
 
     def _sender(self, era: Era, oid: int) -> Era | None:
-        """Return the era that publishes a table at a statement. A detached partition counts if it comes back."""
+        """Return the era that publishes a table as of a statement. A detached partition counts if it is reattached."""
         if oid in era.tables:
             return era
         first, table = self._old.tables.get(oid), era.catalog.table_by_id(oid)
@@ -108,7 +114,7 @@ class Replacements:
         return self._new if has_moved and oid in self._new.tables else None
 
     def has(self, oid: int) -> bool:
-        """Whether an entry names a table."""
+        """Whether a journal entry mentions the table."""
         return oid in self._last
 
     def origin(self, oid: int) -> Origin:

@@ -1,4 +1,4 @@
-"""One stream of changes to a consumer, with its keepalives and the consumer's confirmations.
+"""Streams changes to one consumer, sends keepalives, and processes the consumer's confirmations.
 
 Source: PostgreSQL 15, src/backend/replication/walsender.c.
 """
@@ -26,9 +26,9 @@ from shardforge.sql.session.state import SessionState
 
 KEEPALIVE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 0.1
-"""The least time between two keepalives, and between two changes of the slot."""
+"""The minimum interval between keepalives, and between updates of the slot."""
 IDLE_SECONDS: Final = 5.0
-"""How often the slot's position is stored while nothing is sent, so that it follows the time."""
+"""The interval for storing the slot's position while the stream is idle, so that it keeps up with the clock."""
 
 Write = Callable[[list[bytes]], Awaitable[None]]
 
@@ -36,7 +36,7 @@ log = logging.getLogger("shardforge.replication")
 
 
 class Sender:
-    """Streams the changes of a slot that the session has taken. The caller must close it."""
+    """Streams the changes of a slot that the session has acquired. The caller must close it."""
 
     def __init__(self, session: SessionState, slots: SessionSlots, slot: Slot, decoder: Decoder) -> None:
         self._slots, self._slot, self._decoder = slots, slot, decoder
@@ -45,10 +45,10 @@ class Sender:
         self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
         self._state.flushed = 0
         self._is_between = False
-        """Whether a whole transaction was written last, or nothing is left to be written."""
+        """Whether the stream is between transactions: the last write ended one, or there is nothing left to write."""
         self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
         self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
-        """A consumer that is silent for this long counts as gone."""
+        """A consumer that is silent for this time is considered disconnected."""
         self._asked = Signal()
         self._writing = asyncio.Lock()
 
@@ -63,7 +63,7 @@ class Sender:
                 self._asked.send()
 
     async def run(self, write: Write) -> None:
-        """Send until this is cancelled or an error ends the stream. `write` returns when the consumer can take more."""
+        """Stream until cancelled or until an error occurs. `write` returns when the consumer can accept more."""
         tasks = [spawn(work) for work in (preemptible(self._send(write)), self._keep_alive(write), self._watch())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -77,7 +77,7 @@ class Sender:
             async with aclosing(decoder.messages()) as batches:
                 async for batch in batches:
                     async with self._writing:
-                        # No keepalive can come before the batch any more.
+                        # With the lock held, no keepalive can be sent ahead of this batch.
                         self._state.sent = decoder.sent
                         if batch:
                             self._is_between = not decoder.is_inside
@@ -86,22 +86,23 @@ class Sender:
             await decoder.wait(KEEPALIVE_SECONDS / 2)
 
     async def _keep_alive(self, write: Write) -> None:
-        """Send keepalives. This has a task of its own, so that they also go out during a long scan."""
+        """Send keepalives. This runs in its own task, so that they are also sent during a long scan."""
         while True:
             async with self._writing:
                 now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
                 silent = self._silence_seconds > self._timeout_seconds / 2
-                # pgjdbc confirms a keepalive by itself if the last message lies before what its user has confirmed.
-                # A row may well do so while earlier transactions still wait in the user's queue.
-                # psycopg2 confirms one before the first message, and dlt starts behind rows that it has yet to store.
+                # pgjdbc automatically confirms a keepalive if the last message precedes the position that its user has
+                # confirmed. That can be true of a row while earlier transactions are still in the user's queue.
+                # psycopg2 confirms a keepalive that arrives before the first message, and dlt starts after rows that it
+                # has not stored yet.
                 position = self._state.sent if self._is_between else self._slot.confirmed
                 await write([pgoutput.keepalive(position, now_us, answer=silent)])
-            pause = self._timeout_seconds / 8  # a consumer is asked in good time, however short its timeout is
+            pause = self._timeout_seconds / 8  # request a reply in time, even with a short timeout
             await self._clock.sleep(min(ANSWER_SECONDS, pause))
             await self._asked.wait(min(KEEPALIVE_SECONDS, pause))
 
     async def _watch(self) -> None:
-        """Store confirmations, and notice a consumer that has gone or a slot that was given up."""
+        """Persist confirmations, and detect a disconnected consumer or an invalidated slot."""
         while True:
             await self._clock.sleep(2 * ANSWER_SECONDS)
             if self._silence_seconds > self._timeout_seconds:
@@ -115,7 +116,7 @@ class Sender:
 
     @property
     def _has_confirmed(self) -> bool:
-        """Whether the consumer has confirmed changes that the slot still has."""
+        """Whether the consumer has confirmed changes that the slot still retains."""
         return self._slot.confirmed < min(self._state.flushed, self._decoder.positions.last_commit)
 
     async def _store(self) -> None:
@@ -124,7 +125,7 @@ class Sender:
         self._slot = await self._slots.confirm(state.slot, confirmed, self._decoder.positions, self._decoder.position)
 
     async def close(self) -> None:
-        """Store the last confirmation, and give the slot back."""
+        """Persist the last confirmation and release the slot."""
         try:
             if self._state.flushed > self._slot.confirmed:
                 await self._store()

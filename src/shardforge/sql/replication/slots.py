@@ -1,7 +1,8 @@
-"""A session's use of replication slots, and the controller's upkeep of them.
+"""Manages replication slots: their use by sessions, and their maintenance by the controller.
 
-A slot's row names the session that took it last. That session's process is asked whether it still has the slot, so a
-slot is free as soon as its node is lost. If a silent node goes on sending, it stops at its next confirmation.
+A slot's row records the session that acquired it last. That session's process is asked whether it still holds the slot,
+so a slot is free as soon as its node is lost. If an unresponsive node keeps streaming, it stops at its next
+confirmation.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 
 TICK_SECONDS: Final = 5.0
-"""How often the controller looks at the slots."""
+"""The interval at which the controller checks the slots."""
 RETRY_SECONDS: Final = 0.1
 PATIENCE_SECONDS: Final = 1.0
-"""How long a session waits for a slot that is in use. A consumer that has just left may still have it."""
+"""How long a session waits for a slot that is in use. A consumer that just disconnected can still hold it."""
 GRACE_SECONDS: Final = 60
-"""How far a slot may be behind while a disk is nearly full."""
+"""The maximum lag of a slot while a disk is nearly full."""
 
 log = logging.getLogger("shardforge.replication")
 
@@ -52,9 +53,9 @@ async def _is_used(instance: Instance, slot: Slot) -> bool:
 
 
 def _refuse_electric(name: str) -> None:
-    """That program would miss changes without an error, and only its slot's name gives it away."""
+    """Reject Electric, which would silently miss changes. It can be recognized only by its slot name."""
     if name.startswith("electric_slot_"):
-        hint = "It compares snapshots with the xids of the stream, which are other numbers here."
+        hint = "It compares snapshots with the xids of the stream, which are numbered differently in ShardForge."
         raise unsupported("a slot for Electric", hint=hint)
 
 
@@ -65,19 +66,19 @@ def _lost(slot: Slot) -> QueryError:
 
 
 class SessionSlots:
-    """Creates, takes, moves and drops slots for one session. `Process.sending` records which ones it has."""
+    """Creates, acquires, advances and drops slots for one session. `Process.sending` records the slots it holds."""
 
     def __init__(self, session: SessionState) -> None:
         self._session = session
 
     async def create(self, name: str, plugin: str, *, temporary: bool) -> Timestamp:
-        """Make a slot, and return its position. Raises: 42710, 53400, 0A000."""
+        """Create a slot and return its position. Raises: 42710, 53400, 0A000."""
         session, coordinator = self._session, self._session.coordinator
         self._require_rights()
         slots.check_name(name)
         _refuse_electric(name)
         if plugin != PLUGIN:
-            raise unsupported(f'output plugin "{plugin}"', hint=f"There is only {PLUGIN}.")
+            raise unsupported(f'output plugin "{plugin}"', hint=f"Only {PLUGIN} is supported.")
 
         async def made(before: Slot | None) -> Slot:
             if before is not None and (not before.temporary or await _is_used(session.instance, before)):
@@ -100,7 +101,7 @@ class SessionSlots:
         return position
 
     async def take(self, name: str) -> Slot:
-        """Take a slot of this database, until `give_back`. Raises: 42704, 55006, 55000."""
+        """Acquire a slot of this database until `give_back` is called. Raises: 42704, 55006, 55000."""
         session = self._session
         self._require_rights()
         _refuse_electric(name)
@@ -125,14 +126,14 @@ class SessionSlots:
         return slot
 
     def give_back(self, slot: Slot) -> None:
-        """Let other sessions take a slot. A temporary slot stays this session's until the session ends."""
+        """Release a slot. A temporary slot remains owned by this session until the session ends."""
         if slot.temporary:
             self._session.sending[slot.name].streams = False
         else:
             del self._session.sending[slot.name]
 
     async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
-        """Move a slot forward to `confirmed`. Its changes were counted up to `decoded`. Raises: 55006, 55000."""
+        """Advance a slot to `confirmed`. Its changes have been counted up to `decoded`. Raises: 55006, 55000."""
         kept, numbering = positions.restart(confirmed, decoded)
 
         def moved(slot: Slot) -> Slot:
@@ -142,11 +143,14 @@ class SessionSlots:
         return await self._change(name, moved)
 
     async def note_peek(self, name: str, positions: Positions) -> None:
-        """Store which positions a peek has shown. The slot stays where it is. Raises: 55006, 55000."""
+        """Store the row positions that a peek returned, without advancing the slot. Raises: 55006, 55000."""
         await self._change(name, partial(replace, peeked=positions.numbering))
 
     async def _change(self, name: str, change: Callable[[Slot], Slot]) -> Slot:
-        """Change a slot that this session has. Raises: 55006 if another session has taken it, 55000 if it is lost."""
+        """Update a slot that this session holds.
+
+        Raises: 55006 if another session took it, 55000 if it is invalidated.
+        """
 
         async def changed(slot: Slot | None) -> Slot:
             if slot is None or slot.user != self._session.process_id:
@@ -160,9 +164,9 @@ class SessionSlots:
         return slot
 
     async def advance(self, name: str, position: int) -> int:
-        """Run pg_replication_slot_advance, and return the new position.
+        """Run pg_replication_slot_advance and return the new position.
 
-        Raises: 55000 for one that the slot has passed.
+        Raises: 55000 if the slot is already past `position`.
         """
         slot = await self.take(name)
         try:
@@ -174,7 +178,7 @@ class SessionSlots:
             self.give_back(slot)
 
     async def drop(self, name: str, *, wait: bool = False) -> None:
-        """Drop a slot. Raises: 42704, and 55006 if another session has it, unless the caller wants to `wait`."""
+        """Drop a slot. Raises: 42704, or 55006 if another session holds it and `wait` is not set."""
         self._require_rights()
 
         async def dropped(slot: Slot | None) -> None:
@@ -190,7 +194,7 @@ class SessionSlots:
         )
 
     async def _require_free(self, name: str, slot: Slot | None) -> Slot:
-        """Return the slot if it exists and no other session has it. Raises: 55006, 42704."""
+        """Return the slot if it exists and no other session holds it. Raises: 55006, 42704."""
         session = self._session
         own = slot is not None and slot.user == session.process_id
         if slot is not None and not own and await _is_used(session.instance, slot):
@@ -209,7 +213,7 @@ class SessionSlots:
 
 
 def slots_job(instance: Instance) -> Job:
-    """The job that warns of slots that fall behind, gives them up, and drops those that nobody can use."""
+    """Return the job that warns about lagging slots, invalidates them, and drops slots that can no longer be used."""
 
     async def end() -> None:
         instance.slot_states = []
@@ -227,14 +231,14 @@ async def _review(instance: Instance, warned: set[tuple[str, Timestamp]]) -> Non
     limit = instance.config.replication.slot_keep_sec
     behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
     for name, _ in sorted(behind - warned):
-        log.warning('replication slot "%s" is %d s behind, and is given up at %d s', name, limit // 2, limit)
+        log.warning('replication slot "%s" is %d s behind, and will be invalidated at %d s', name, limit // 2, limit)
     warned.clear()
     warned.update(behind)
     for slot in found:
         if await _after_review(instance, slot) != slot:
             left = await change_slot(coordinator, slot.name, partial(_after_review, instance))
             if left is not None and left.lost:
-                log.warning('replication slot "%s" is given up because %s', left.name, left.lost)
+                log.warning('replication slot "%s" was invalidated because %s', left.name, left.lost)
 
 
 def _age(instance: Instance, slot: Slot) -> float:

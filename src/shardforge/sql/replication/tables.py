@@ -1,4 +1,4 @@
-"""The messages for the rows of published tables."""
+"""Builds the pgoutput messages for the rows of published tables."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from shardforge.sql.stored.expressions import bind_to_evaluate, columns_read
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+CALLS_MAY_YIELD = True  # its callees can be preempted, because its state belongs to one client
 
 type Row = tuple[Any, ...]
 
 OPAQUE: Final = b"?"
-"""The prefix of a stand-in for a unique key that is not computed. Any other update may take such a key."""
+"""The prefix of a placeholder for a unique key that is not computed. Any other update might take such a key."""
 
 
 class Format(NamedTuple):
-    """How values are written."""
+    """The output format for values."""
 
     settings: Settings
     binary: bool
@@ -42,12 +42,12 @@ class Format(NamedTuple):
 
 
 class SentTable:
-    """Makes the messages for the rows of one published table."""
+    """Builds the messages for the rows of one published table."""
 
     def __init__(self, catalog: CatalogSnapshot, table: Table, by: Sequence[Published], form: Format) -> None:
-        """`by` lists the publications that have the table. Raises: 0A000 if their column lists differ."""
+        """`by` lists the publications that contain the table. Raises: 0A000 if their column lists differ."""
         self.actions = {action for one in by for action in one.publication.actions}
-        shown = min((one.shown for one in by), key=lambda one: len(list(lineage(catalog, one))))  # the topmost
+        shown = min((one.shown for one in by), key=lambda one: len(list(lineage(catalog, one))))  # topmost ancestor
         by = [one for one in by if one.shown is shown]
         columns = sent_columns(shown, by[0].listed)
         if any(sent_columns(shown, one.listed) != columns for one in by):
@@ -103,9 +103,10 @@ class SentTable:
         return pgoutput.relation(relation, lambda text: encode(text, self._encoding))
 
     def description(self, former: Renamed | None, *, identifies: bool) -> bytes:
-        """Return the table's description, with the `former` names if the transaction has renamed anything.
+        """Return the table's description, using the `former` names if the transaction renamed anything.
 
-        `identifies`: it is for an update or a delete. If the table has lost its identity, all values name the row.
+        `identifies` is set for an update or a delete. If the table no longer has a replica identity, all columns then
+        identify the row.
         """
         names = self._own_names if former is None else former
         if names is not self._names:
@@ -128,20 +129,24 @@ class SentTable:
         return keys | {OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
 
     def insert(self, row: Row) -> bytes:
-        """Make the message for a new row."""
+        """Build the message for an inserted row."""
         return pgoutput.change_header(b"I", self.oid) + b"N" + pgoutput.row(self._values(row), self._form)
 
     def update(self, old: Row, new: Row) -> bytes:
-        """Make the message for a changed row. It has the old identity if that is the whole row, or has changed."""
+        """Build the message for an updated row.
+
+        It includes the old identity if that is the whole row or has changed.
+        """
         values, moved = self._values(new), self._full
         for key, (at, write), value in zip(self._keys, self._fields, values, strict=True):
-            # Equal values may be written differently, as 1.0 and 1.00 are, and a subscriber may store them as texts.
+            # Compare the output forms: equal values such as 1.0 and 1.00 print differently, and a subscriber may store
+            # text.
             moved = moved or (key and value != (None if old[at] is None else write(old[at])))
         before = self._identity(old) if moved else b""
         return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(values, self._form)
 
     def delete(self, row: Row) -> bytes:
-        """Make the message for a deleted row."""
+        """Build the message for a deleted row."""
         return pgoutput.change_header(b"D", self.oid) + self._identity(row)
 
     def _values(self, row: Row) -> list[bytes | None]:
@@ -154,7 +159,7 @@ class SentTable:
 
 
 def _runs_code(index: Index) -> bool:
-    """Whether an index may call a user's function. That must not run with the rights of the consumer."""
+    """Whether an index can call a user-defined function, which must not run with the consumer's privileges."""
     return any(routines_named(text) or types_named(text) for text in index.texts)
 
 

@@ -1,7 +1,7 @@
-"""Applies a subscription's stream. Several transactions of the source share one commit here, and none is split.
+"""Applies a subscription's change stream. Source transactions are batched into one local commit, and never split.
 
-Gathered changes cannot tell which of them has failed. After an error the worker therefore asks for the same
-transactions again, and applies them *carefully*: each change alone, and each transaction with a commit of its own.
+When a batch fails, the error does not identify the change that caused it. The worker therefore requests the same
+transactions again and applies them in *careful* mode: one change at a time, with a commit after each transaction.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ from shardforge.sql.subscriptions.targets import Target, truncate
 
 GATHERED_CHANGES: Final = limits.declare(__name__, "GATHERED_CHANGES", 5000, small=3)
 GATHERED_BYTES: Final = 4 << 20
-"""At most this many bytes, or `GATHERED_CHANGES`, are gathered. A commit follows when the transaction ends."""
+"""A batch is flushed at this size or at `GATHERED_CHANGES` changes. A commit follows when the transaction ends."""
 OPEN_SECONDS: Final = 0.25
-"""A commit also follows once its first transaction is this old."""
+"""A batch is also committed once its first transaction has been open for this time."""
 PAUSE_SECONDS: Final = 0.02
-"""The pause after committing because the stream was empty, so that the next commit gets more transactions."""
+"""The delay after a commit caused by an empty stream, so that the next commit covers more transactions."""
 STATUS_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 60.0
 _UNSENT: Final = (
-    'subscription "%s" has stored NULL for large values that the source has not sent, in %d new rows of %s.'
-    " With REPLICA IDENTITY FULL the source sends them"
+    'subscription "%s" stored NULL for TOASTed values that the source did not send, in %d new rows of %s.'
+    " Use REPLICA IDENTITY FULL to make the source send them"
 )
 
 log = logging.getLogger("shardforge.replication")
 
 
 class Applier:
-    """Applies the stream of one connection, from the stored position on."""
+    """Applies the stream of one connection, starting at the stored position."""
 
     def __init__(
         self,
@@ -54,14 +54,14 @@ class Applier:
         copied: Mapping[int, int | None],
         careful_until: int,
     ) -> None:
-        """`copied` has the source's position at which each table was copied.
+        """`copied` maps each table to the source position at which it was copied.
 
-        The transactions up to the position `careful_until` are applied carefully.
+        Transactions up to the position `careful_until` are applied in careful mode.
         """
         self.transaction = 0
-        """The position of the commit of the last transaction that has begun."""
+        """The commit position of the most recently started source transaction."""
         self.failed_at = ""
-        """The table and the key of a change that has failed when it was applied alone."""
+        """The table and key of the change that failed when applied individually."""
         self._session, self._subscription, self._source, self._copied = session, subscription, source, copied
         self._careful_until = careful_until
         self._clock = session.instance.clock
@@ -71,21 +71,21 @@ class Applier:
         self._relations: dict[int, pgoutput.Relation] = {}
         self._targets: dict[int, Target] = {}
         self._locked: set[int] = set()
-        """The source's relations whose tables the open transaction has locked. Only their targets are valid."""
+        """The source relations whose local tables are locked by the open transaction. Only their targets are valid."""
         self._without_deletes: set[Name] = set()
         self._inside = False
         """Whether a transaction of the source has begun and not ended."""
         self._last_end = 0, 0
-        """The position and the time of the last end of a transaction."""
+        """The end position and commit time of the last completed source transaction."""
         self._opened_ns = self._changes = self._bytes = 0
         self._flushed = False
         self._missed: Counter[int] = Counter()
-        """The changes of the open transaction that have found no row, by their kind."""
+        """The number of changes in the open transaction that matched no row, by kind."""
 
     async def run(self) -> None:
-        """Apply until an error. Raises: 08006 when the source ends the stream or falls silent."""
+        """Apply changes until an error occurs. Raises: 08006 if the source ends the stream or stops responding."""
         session, upstream = self._session, self._source.upstream
-        self._stored = await self._lock_position()  # a commit of the last worker may still be under way
+        self._stored = await self._lock_position()  # the previous worker's commit may still be in flight
         await session.commit(midway=True)
         self._state.applied = self._state.received = self._stored.position
         self._without_deletes = await tables_without_deletes(self._source, self._subscription)
@@ -107,7 +107,7 @@ class Applier:
                 await self._clock.sleep(PAUSE_SECONDS)
 
     def report(self, *, answer: bool = False) -> None:
-        """Tell the source up to which position everything is durable here. It drops a consumer that stays silent."""
+        """Report the durably applied position to the source, which disconnects a consumer that stays silent."""
         state = self._state
         self._source.upstream.send(pgoutput.status(state.received, state.applied, self._now_us(), answer=answer))
 
@@ -121,7 +121,7 @@ class Applier:
         state.at_rest = alive and not self._opened_ns
 
     async def _keepalive(self, message: bytes) -> None:
-        """Handle a keepalive. If no transaction is open here, everything up to its position counts as applied."""
+        """Handle a keepalive. If no local transaction is open, everything up to its position counts as applied."""
         position, sent_us = pgoutput.read_keepalive(message)
         if self._opened_ns:
             return
@@ -136,7 +136,7 @@ class Applier:
     # ---- messages --------------------------------------------------------------------------------
 
     def _gather(self, message: bytes) -> bool:
-        """Gather a change of a row, if that needs no waiting. Return False if the message needs `_take`."""
+        """Add a row change to the batch if that needs no waiting. Returns False if `_take` must handle the message."""
         if message[pgoutput.DATA_HEADER] not in pgoutput.OF_ROWS or self.transaction <= self._careful_until:
             return False
         if self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES:
@@ -151,7 +151,7 @@ class Applier:
         return target is None or (not target.fires and target.gather(change))
 
     async def _take(self, message: bytes) -> None:
-        """Handle a message that could not be gathered."""
+        """Handle a message that could not be batched."""
         kind = message[pgoutput.DATA_HEADER]
         if kind == pgoutput.BEGIN:
             await self._pause_before(pgoutput.read_begin(message))
@@ -184,24 +184,26 @@ class Applier:
             await self._truncate(*pgoutput.read_truncate(message))
 
     async def _lock(self, oid: int) -> None:
-        """Lock a relation's table before its definition is read, and drop a target that DDL has outdated (rule R12)."""
+        """Lock a relation's table before reading its definition, and discard a target that DDL invalidated
+        (rule R12).
+        """
         session, relation, target = self._session, self._relations[oid], self._targets.get(oid)
         table = None
-        if session.catalog.schema_by_name(relation.schema):  # a transaction that is skipped needs no table
+        if session.catalog.schema_by_name(relation.schema):  # a skipped transaction needs no table
             table = await lock_relation(session, relation.schema, relation.name, TableLockMode.ROW_EXCLUSIVE)
         if target is not None and not (table is target.table and target.is_current(session.catalog)):
             del self._targets[oid]
         self._locked.add(oid)
 
     def _target(self, oid: int) -> Target | None:
-        """Return the table to apply a change to, or None if its first copy has the change or it is not wanted."""
+        """Return the target for a change, or None if the initial copy includes the change or it is to be skipped."""
         if self.transaction == self._subscription.skip:
             return None
         target = self._targets.get(oid)
         if target is None:
             relation = self._relations[oid]
             table = local_table(self._session.catalog, relation.schema, relation.name)
-            if not self._needs_transaction(table):  # the table need not have the columns of before its copy
+            if not self._needs_transaction(table):  # the table may lack columns that predate its copy
                 return None
             skips = (relation.schema, relation.name) in self._without_deletes
             target = self._targets[oid] = Target(self._session, relation, table, skips_conflicts=skips)
@@ -232,7 +234,7 @@ class Applier:
     # ---- transactions ----------------------------------------------------------------------------
 
     async def _pause_before(self, commit: int) -> None:
-        """Wait while a client holds this transaction back. The transactions before it are committed first."""
+        """Wait while a client's pause holds back this transaction, after committing the earlier ones."""
         attempts = self._session.instance.attempts[self._subscription.id]
         while commit >= attempts.pause_at and self._clock.monotonic_ns() < attempts.pause_ends_ns:
             if self._opened_ns:
@@ -259,7 +261,7 @@ class Applier:
             await target.flush()
             if missed := target.missed.total():
                 name = self._subscription.name
-                log.warning('subscription "%s" has not found %d rows to change in %s', name, missed, target.table.name)
+                log.warning('subscription "%s" could not find %d rows to change in %s', name, missed, target.table.name)
                 self._missed += target.missed
                 target.missed.clear()
             if target.unsent:

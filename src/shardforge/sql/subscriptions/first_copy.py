@@ -1,11 +1,11 @@
-"""Copies the rows that a subscription's tables have at the source, by COPY and so through the bulk path.
+"""Performs the initial copy of a subscription's tables. It uses COPY, and therefore the bulk load path.
 
-The tables of one round are read side by side, as of one position of the source. Each table's rows are committed with
-that position, and the applier leaves out what came before it. A round that is interrupted keeps its finished tables.
+The tables of one round are read in parallel, as of one source position. Each table's rows are committed together with
+that position, and the applier skips the changes before it. An interrupted round keeps the tables that it finished.
 
-DDL does not respect snapshots: a rewritten table looks empty to an older one, and a name may have passed to another
-table. So a table's rows count only if its definition, once the reading has locked it, is still that of the snapshot.
-Otherwise the round ends, and the next one has a newer snapshot.
+DDL is not isolated by snapshots: a rewritten table looks empty to an older snapshot, and a name can come to refer to
+another table. So a table's rows are accepted only if its definition, checked after the read has locked the table, still
+matches the snapshot. Otherwise the round ends, and the next round uses a newer snapshot.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from shardforge.sql.subscriptions.source import Copied, Definition, Name, Source
 
 SIDE_BY_SIDE: Final = 2
 SILENCE_SECONDS: Final = 600.0
-"""A row filter may let a scan of the source send nothing for long."""
+"""The timeout is long because a scan with a row filter can send nothing for a long time."""
 
 log = logging.getLogger("shardforge.replication")
 
 
 class Snapshot:
-    """One state of the source: its position, and the definitions that some tables had in it."""
+    """A snapshot of the source: its position, and the definitions of some tables at that position."""
 
     def __init__(self, exporter: Source, position: int, definitions: dict[Name, Definition]) -> None:
         self.position = position
@@ -47,8 +47,8 @@ class Snapshot:
 
     @classmethod
     async def take(cls, exporter: Source, slot: str, readers: list[Source], names: list[Name]) -> Snapshot:
-        """Have the readers read as of now. The exporter stays outside the snapshot, and so sees later DDL."""
-        # If the snapshot has no catalog of its own, it is enough that the definitions are equal before and after it.
+        """Export a snapshot and import it in the readers. The exporter stays outside it, and so sees later DDL."""
+        # If snapshots do not cover the source's catalog, it suffices that the definitions are equal before and after.
         earlier = None if await exporter.has_past_catalogs() else await exporter.definitions(names)
         position, exported = await exporter.export(slot)
         for reader in readers:
@@ -57,7 +57,7 @@ class Snapshot:
         return cls(exporter, position, await readers[0].definitions(names) if earlier is None else earlier)
 
     async def is_outdated(self, name: Name) -> bool:
-        """Whether DDL has changed what a name stands for."""
+        """Whether DDL has changed the table that a name refers to since the snapshot."""
         async with self._asking:
             return (await self._exporter.definitions([name])).get(name) != self._definitions.get(name)
 
@@ -69,12 +69,12 @@ class FirstCopy:
 
     def __init__(self, instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> None:
         self.failed_at = ""
-        """The table whose copy has failed."""
+        """The table whose copy failed."""
         self._instance, self._subscription, self._new_session = instance, subscription, new_session
         self._copying = instance.receiving[subscription.id].copying
 
     async def run(self, tables: dict[Name, Table]) -> None:
-        """Copy these tables, or some of them if the snapshot becomes outdated. Raises the first error of any table."""
+        """Copy these tables, stopping early if the snapshot becomes outdated. Raises the first error from any table."""
         connect, waiting = partial(Source.connect, self._instance, self._subscription), list(tables.items())
         with ExitStack() as open_ones:
             exporter = open_ones.enter_context(closing(await connect()))
@@ -88,9 +88,10 @@ class FirstCopy:
                 await cancel_all(tasks)
 
     async def _copy_some(self, reader: Source, waiting: list[tuple[Name, Table]]) -> None:
-        """Copy waiting tables with one reader, until none is left.
+        """Copy waiting tables with one reader until none is left.
 
-        Each lock at the source is released after its table, because DDL that waits for it may hold up the other reader.
+        The lock on each source table is released after its copy, because DDL that waits for it could block the other
+        reader.
         """
         while waiting:
             (name, table), session = waiting.pop(0), self._new_session()
@@ -102,7 +103,7 @@ class FirstCopy:
                 if not await self._snapshot.is_outdated(name):
                     self.failed_at = shown
                     raise
-                log.info('subscription "%s" takes a newer snapshot, as %s has changed', self._subscription.name, shown)
+                log.info('subscription "%s" needs a newer snapshot because %s changed', self._subscription.name, shown)
                 waiting.clear()
             else:
                 await reader.unlock()
@@ -117,17 +118,17 @@ class FirstCopy:
         key = positions.subscribed_key(self._subscription.id, table.id)
         _, stored = await session.transaction().claim(key)
         if stored is None or positions.decode_subscribed(stored).copied is not None:
-            return  # it has left the subscription, or the last worker's commit has come through
+            return  # the table left the subscription, or the previous worker's commit succeeded
         session.transaction().put(key, positions.encode(positions.Subscribed(table.id, self._snapshot.position)))
         await (self._copy_rows if copied.columns else self._copy_count)(session, reader, name, copied)
         if local_table(session.catalog, *name).id != table.id:
-            raise serialization_failure("The name has passed to another table here.", cause="DDL")
+            raise serialization_failure("The name now refers to a different local table.", cause="DDL")
         await session.commit(midway=True)
 
     async def _copy_rows(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
         listed = ", ".join(map(quote_identifier, copied.columns))
         copy = (await _run(session, f"COPY {quote_qualified(*name)} ({listed}) FROM STDIN")).copy_in
-        assert copy is not None, "rows come in"
+        assert copy is not None, "the statement is a COPY FROM"
         query = f"COPY (SELECT {listed} {copied.clauses}) TO STDOUT"
         await followed_by(self._pass_on(reader, name, query, copy), copy.close)
 
@@ -140,19 +141,20 @@ class FirstCopy:
         await copy.finish()
 
     async def _copy_count(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
-        """Copy rows of which no column is sent. COPY cannot name an empty list of columns, so INSERT makes them."""
+        """Copy a table with no published columns. COPY does not accept an empty column list, so this uses INSERT."""
         [[count]] = await self._read(reader, name, f"SELECT count(*) {copied.clauses}")
         text = f"INSERT INTO {quote_qualified(*name)} SELECT FROM generate_series(1, {int(count or 0)})"
         await session.fetch_all(await _run(session, text))
 
     async def _read(self, reader: Source, name: Name, query: str) -> list[list[str | None]]:
-        """Begin a query at the source, and raise 40001 if the table has changed since the snapshot.
+        """Start a query on the source, and raise 40001 if the table has changed since the snapshot.
 
-        When the source answers, the query has found and locked its tables. That needs only the right to SELECT.
+        By the time the source responds, the query has resolved and locked its tables. This needs only the SELECT
+        privilege.
         """
         rows = await reader.upstream.rows(query)
         if await self._snapshot.is_outdated(name):
-            raise serialization_failure("The table has changed at the source.", cause="DDL")
+            raise serialization_failure("The table has changed on the source.", cause="DDL")
         return rows
 
 

@@ -1,4 +1,4 @@
-"""Chooses the indexes that can find a row which the source names by all its values."""
+"""Chooses the indexes for finding a row that the source identifies by all its values (REPLICA IDENTITY FULL)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class Term(NamedTuple):
     text: str
     type_oid: int
     place: int | None
-    """The column's place among those that are sent, or None for an expression."""
+    """The column's position among the replicated columns, or None for an expression."""
 
 
 class Lookup(NamedTuple):
-    """The first terms of an index, as far as the sent columns give their values."""
+    """The leading terms of an index whose values can be computed from the replicated columns."""
 
     terms: list[Term]
     predicate: str
@@ -36,7 +36,7 @@ class Lookup(NamedTuple):
 
 
 def key_places(table: Table, sent: Sequence[int]) -> list[int]:
-    """Return the places in `sent` of the columns of a unique key, or none if no key is sent whole."""
+    """Return the positions in `sent` of a unique key's columns, or [] if no key is replicated in full."""
     usable = {column.id for column in table.columns if column.not_null}.intersection(sent)
     for index in filter(None, (identity_index(table), *table.indexes)):
         wanted = {part.column_id for part in index.columns}
@@ -46,7 +46,7 @@ def key_places(table: Table, sent: Sequence[int]) -> list[int]:
 
 
 def lookups(reader: Reader, table: Table, sent: Sequence[int]) -> list[Lookup]:
-    """Return the usable indexes of a table. The unique ones come first, and then those that need no query."""
+    """Return the usable indexes of a table: unique ones first, then those that need no query."""
     return sorted(_lookups(Definitions(reader), table, sent), key=lambda one: (not one.is_unique, one.is_computed))
 
 

@@ -1,4 +1,7 @@
-"""The extra work of the subscription that `shardforge migrate` makes. No command is running during most of a move."""
+"""Does the extra work for the subscription that `shardforge migrate` creates.
+
+The subscription's worker does this work, because the command is not running for most of a migration.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +23,15 @@ from shardforge.sql.subscriptions.source import Name, Source
 TICK_SECONDS: Final = 60.0
 LOG_BYTES_MAX: Final = 4 << 30
 LOG_SHARE_MAX: Final = 0.25
-"""The slot of the comparison may keep this share of the database's size, or LOG_BYTES_MAX if that is more."""
+"""The comparison slot may retain WAL up to this fraction of the database size, or LOG_BYTES_MAX if that is larger."""
 
 log = logging.getLogger("shardforge.replication")
 
 
 async def tables_without_deletes(source: Source, subscription: Subscription) -> set[Name]:
-    """Return the tables of a move for which only inserts are published.
+    """Return the tables of a migration for which only inserts are published.
 
-    A new row there may meet one that the source has deleted. The switch copies such a table again.
+    A new row in such a table can conflict with one that the source has deleted. The cutover copies the table again.
     """
     query = f"SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = '{INSERTS}'"
     rows = await source.upstream.rows(query) if subscription.name == MOVE else []
@@ -36,7 +39,7 @@ async def tables_without_deletes(source: Source, subscription: Subscription) -> 
 
 
 def comparison_job(instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> Job:
-    """The job that drops the slot of the last comparison before the log that it keeps fills the source's disk."""
+    """Return the job that drops the comparison slot before the WAL that it retains fills the source's disk."""
     slot, kept = comparison_slot(subscription.slot or ""), "pg_current_wal_lsn() - restart_lsn"
     too_old = f"""SELECT slot_name FROM pg_replication_slots WHERE slot_name = {quote_literal(slot)} AND CASE
         WHEN {kept} > {LOG_BYTES_MAX} THEN {kept} > {LOG_SHARE_MAX} * pg_database_size(current_database())
@@ -46,7 +49,7 @@ def comparison_job(instance: Instance, subscription: Subscription, new_session: 
         with closing(await Source.connect(instance, subscription)) as source:
             if await source.upstream.rows(too_old):
                 await source.drop_slot(slot)
-                log.warning('slot "%s" kept too much log, and is dropped: run the move before the switch', slot)
+                log.warning('dropped slot "%s", which retained too much WAL. Rerun migrate before the cutover', slot)
                 session = new_session()
                 await followed_by(session.execute(DROP_TRIGGERS), session.close)
 

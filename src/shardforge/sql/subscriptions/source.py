@@ -1,4 +1,4 @@
-"""The questions and commands that a subscription sends to its source. They suit PostgreSQL 13 and later."""
+"""Implements the queries and commands that a subscription sends to its source, for PostgreSQL 13 and later."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SETTINGS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
     " SET search_path = ''"
 )
-"""With these settings, the source writes values so that they mean the same here."""
+"""These settings make the source output values in a form that parses to the same values locally."""
 _WITH_FILTERS: Final = 150000
 _WITH_GENERATED: Final = 180000
 _DEFINITIONS: Final = """
@@ -41,7 +41,7 @@ _PARENTS: Final = """
 type Name = tuple[str, str]
 """The schema and the name of a table."""
 type Definition = list[list[str | None]]
-"""All that decides what a query of a name reads: the table, its columns, its partitions, and the storage of each."""
+"""Everything that determines what a query on a name reads: the table, columns, partitions and their relfilenodes."""
 
 
 class Copied(NamedTuple):
@@ -52,7 +52,7 @@ class Copied(NamedTuple):
 
 
 def local_table(catalog: CatalogSnapshot, schema: str, name: str) -> Table:
-    """Return the table here that gets the rows of a published one. Raises: 42P01, 42809."""
+    """Return the local table that receives the rows of a published table. Raises: 42P01, 42809."""
     found = catalog.schema_by_name(schema) and catalog.relation(schema, name)
     if found is None:
         raise QueryError(f'relation "{schema}.{name}" does not exist', "42P01")
@@ -67,7 +67,9 @@ def check_columns(catalog: CatalogSnapshot, table: Table, sent: Sequence[str]) -
     if missing := ", ".join(f'"{name}"' for name in sent if name not in own):
         name = ".".join(catalog.qualified_name(table))
         message = f'logical replication target relation "{name}" is missing replicated columns: {missing}'
-        raise QueryError(message, "55000", hint="Add them with ALTER TABLE. The subscription then goes on by itself.")
+        raise QueryError(
+            message, "55000", hint="Add them with ALTER TABLE. The subscription then resumes automatically."
+        )
 
 
 class Source:
@@ -81,7 +83,7 @@ class Source:
     @classmethod
     async def connect(cls, instance: Instance, subscription: Subscription) -> Source:
         """Connect to a subscription's source. Raises: 08006."""
-        assert instance.upstreams is not None, "a node that writes has them"
+        assert instance.upstreams is not None, "a writable node has upstreams"
         upstream = await instance.upstreams.connect(subscription.connection, subscription.name)
         try:
             await upstream.rows(f"{_SETTINGS}; {UNHINDERED}")
@@ -91,7 +93,7 @@ class Source:
         return cls(upstream, subscription)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.upstream.close()
 
     async def missing_publications(self) -> list[str]:
@@ -100,7 +102,9 @@ class Source:
         return [name for name in self._subscription.publications if [name] not in rows]
 
     async def tables(self) -> list[Name]:
-        """Return the schemas and names of the published tables, without partitions that come as part of another."""
+        """Return the schemas and names of the published tables, omitting partitions whose ancestor is also
+        published.
+        """
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
@@ -113,7 +117,7 @@ class Source:
         return sorted(name for name in listed if not is_covered(name))
 
     async def definitions(self, names: Collection[Name]) -> dict[Name, Definition]:
-        """Return the definitions of the tables with these names, as far as they exist. This takes no locks."""
+        """Return the definitions of those named tables that exist. This takes no locks."""
         listed = ", ".join(f"({quote_literal(schema)}, {quote_literal(name)})" for schema, name in names)
         found: dict[Name, Definition] = {}
         for schema, name, *facts in await self.upstream.rows(_DEFINITIONS.format(names=listed)):
@@ -121,13 +125,16 @@ class Source:
         return found
 
     async def has_past_catalogs(self) -> bool:
-        """Whether the source's transactions see the catalog of their snapshot. ShardForge's see the newest."""
+        """Whether the source's transactions see the catalog as of their snapshot.
+
+        ShardForge's see the latest catalog.
+        """
         return "ShardForge" not in str(await self.upstream.rows("SHOW server_version"))
 
     async def copied(self, schema: str, name: str, left_out: Sequence[str]) -> Copied:
-        """Return what to copy of a table, without the columns `left_out`.
+        """Return the columns and rows to copy from a table, omitting the columns in `left_out`.
 
-        Raises: 55000 if it is no longer published.
+        Raises: 55000 if the table is no longer published.
         """
         version = self.upstream.version
         wanted = "" if version >= _WITH_GENERATED else " AND attgenerated = ''"
@@ -143,7 +150,7 @@ class Source:
         if not rows:
             subscription = quote_identifier(self._subscription.name)
             hint = f"Publish it again, or run ALTER SUBSCRIPTION {subscription} REFRESH PUBLICATION."
-            raise QueryError(f'the source does not publish a table "{schema}.{name}" any more', "55000", hint=hint)
+            raise QueryError(f'the source no longer publishes table "{schema}.{name}"', "55000", hint=hint)
         kinds, filters, columns = (list(dict.fromkeys(values)) for values in zip(*rows, strict=True))
         only = "" if kinds == ["p"] else "ONLY "
         where = " WHERE " + " OR ".join(f"({text})" for text in filters) if all(filters) else ""
@@ -151,11 +158,11 @@ class Source:
         return Copied(sent, f"FROM {only}{quote_qualified(schema, name)}{where}")
 
     async def create_slot(self, name: str) -> None:
-        """Make the slot that keeps the changes from now on."""
+        """Create the slot that retains the changes from now on."""
         await self.upstream.rows(f"CREATE_REPLICATION_SLOT {_quoted(name)} LOGICAL pgoutput NOEXPORT_SNAPSHOT")
 
     async def drop_slot(self, name: str) -> bool:
-        """Drop a slot once its worker has gone. Return False if there is no such slot."""
+        """Drop a slot, waiting for its worker to disconnect. Returns False if there is no such slot."""
         try:
             await self.upstream.rows(f"DROP_REPLICATION_SLOT {_quoted(name)} WAIT")
         except DatabaseError as error:
@@ -165,9 +172,9 @@ class Source:
         return True
 
     async def export(self, slot: str) -> tuple[int, str]:
-        """Return a position, and a snapshot that has the commits before it.
+        """Return a position, and an exported snapshot that contains the commits before it.
 
-        The snapshot lasts until the next command.
+        The snapshot is valid until the next command.
         """
         [row] = await self.upstream.rows(f"CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")
         return lsn_of(str(row[1])), str(row[2])
@@ -184,7 +191,7 @@ class Source:
         await self.upstream.rows("ROLLBACK TO unlocked")
 
     async def start(self, position: int) -> None:
-        """Begin the stream of the transactions that commit at a position or later."""
+        """Start streaming the transactions that commit at or after `position`."""
         names = ",".join(map(_quoted, self._subscription.publications)).replace("'", "''")
         await self.upstream.rows(
             f"START_REPLICATION SLOT {_quoted(self._subscription.slot or '')} LOGICAL {lsn_text(position)}"
@@ -193,5 +200,5 @@ class Source:
 
 
 def _quoted(name: str) -> str:
-    """Quote a name always, because replication commands have key words of their own."""
+    """Quote a name unconditionally, because replication commands have their own keywords."""
     return '"' + name.replace('"', '""') + '"'

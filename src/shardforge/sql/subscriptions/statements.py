@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP SUBSCRIPTION. Source: PostgreSQL 15, src/backend/commands/subscriptioncmds.c."""
+"""Runs CREATE, ALTER and DROP SUBSCRIPTION. Source: PostgreSQL 15, src/backend/commands/subscriptioncmds.c."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_ph
 
 
 async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
-    """Refuse a read-only transaction, catch up with the catalog, and begin the DDL statement."""
+    """Reject a read-only transaction, catch up with the catalog, and begin the DDL statement."""
     if session.read_only:
         raise read_only.refusal(command_name(prepared.node), session.read_only_hint)
     await session.instance.catalog.catch_up()
@@ -43,7 +43,7 @@ async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
 
 
 def _refuse_in_block(session: SessionState, statement: str) -> None:
-    """Raise 25001 inside a block or a routine, because what the statement does at the source cannot be rolled back."""
+    """Raise 25001 in a transaction block or a routine, because the effects on the source cannot be rolled back."""
     if session.in_block or session.routines.running:
         raise TransactionError(f"{statement} cannot run inside a transaction block", "25001")
 
@@ -53,19 +53,19 @@ def _options(node: Node, *known: str) -> Options:
 
 
 async def _with_connection(session: SessionState, found: Subscription, connection: str) -> Subscription:
-    assert session.instance.upstreams is not None, "a node that writes has them"
+    assert session.instance.upstreams is not None, "a writable node has upstreams"
     return replace(found, connection=connection, shown_connection=await session.instance.upstreams.shown(connection))
 
 
 def _check_newer(options: Options) -> None:
-    """Raise 0A000 if an option of PostgreSQL 16 to 18 asks for other behaviour than subscriptions have here."""
+    """Raise 0A000 if an option from PostgreSQL 16 to 18 requests unsupported behaviour."""
     if options.text("origin", "any").lower() != "any":
         raise unsupported("a subscription with an origin other than any")
     if options.flag("failover", default=False):
         raise unsupported("a subscription with failover")
     if not options.flag("run_as_owner", default=True):
         raise unsupported("a subscription with run_as_owner = false")
-    options.flag("password_required", default=True)  # only checked: it exempts superusers, and only they subscribe
+    options.flag("password_required", default=True)  # only validated: superusers are exempt, and only they subscribe
 
 
 def _with_options(found: Subscription, options: Options) -> Subscription:
@@ -94,7 +94,7 @@ def _publications(node: Node) -> tuple[str, ...]:
 
 
 async def create(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """Run CREATE SUBSCRIPTION, which also makes the slot at the source."""
+    """Run CREATE SUBSCRIPTION, which also creates the slot on the source."""
     name, options = node["subname"], _options(node, *_LASTING, *_AT_CREATION)
     connects = options.flag("connect", default=True)
     enabled, creates, copies = (options.flag(one, default=connects) for one in ("enabled", "create_slot", "copy_data"))
@@ -130,7 +130,7 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
 
 
 async def _subscribe_tables(session: SessionState, found: Subscription, source: Source, *, copies: bool) -> None:
-    """Make the subscription's tables exactly those that the source publishes now."""
+    """Set the subscription's tables to exactly those that the source currently publishes."""
     for name in await source.missing_publications():
         session.notice("WARNING", "42704", f'publication "{name}" does not exist on the publisher')
     wanted: set[int] = {local_table(session.catalog, *name).id for name in await source.tables()}
@@ -145,7 +145,7 @@ async def _subscribe_tables(session: SessionState, found: Subscription, source: 
 
 
 def _check_copied_once(catalog: CatalogSnapshot, leaving: set[int], joining: set[int]) -> None:
-    """Raises: 55000 if a partition's rows have come under one name, and would be copied again under another."""
+    """Raise 55000 if a partition's rows were copied under one name and would be copied again under another."""
     for below, above in ((leaving, joining), (joining, leaving)):
         for table in filter(None, map(catalog.table_by_id, below)):
             if root := next((one for one in lineage(catalog, table) if one.id in above), None):
@@ -197,7 +197,7 @@ def _changed_publications(found: Subscription, kind: str, names: tuple[str, ...]
 
 
 async def _refreshed(session: SessionState, found: Subscription, options: Options) -> Subscription:
-    if not found.enabled and found.name != MOVE:  # a move takes out the table whose conflict has disabled it
+    if not found.enabled and found.name != MOVE:  # a migration removes the table whose conflict disabled it
         raise QueryError("ALTER SUBSCRIPTION ... REFRESH is not allowed for disabled subscriptions", "55000")
     _refuse_in_block(session, "ALTER SUBSCRIPTION ... REFRESH")
     with closing(await Source.connect(session.instance, found)) as source:
@@ -219,7 +219,7 @@ async def _position_to_skip(session: SessionState, found: Subscription, text: st
 
 
 async def drop(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """Run DROP SUBSCRIPTION, which also drops the slot at the source."""
+    """Run DROP SUBSCRIPTION, which also drops the slot on the source."""
     ddl = await _begin_ddl(session, prepared)
     found = dropped_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
     if found is None:
@@ -229,7 +229,7 @@ async def drop(session: SessionState, node: Node, prepared: Prepared, params: Se
     if found.slot is not None:
         _refuse_in_block(session, "DROP SUBSCRIPTION")
         with closing(await _connected_to_drop(session, found)) as source:
-            if found.enabled:  # the slot cannot go while the worker has it
+            if found.enabled:  # the slot cannot be dropped while the worker holds it
                 await ddl.put(replace(found, enabled=False, version=found.version + 1))
                 await session.runner.commit()
                 ddl = await _begin_ddl(session, prepared)

@@ -1,10 +1,10 @@
-"""Applies the changes of one published table by SQL, so that its constraints, indexes and partitions work as usual.
+"""Applies the changes of one published table through SQL, so that constraints, indexes and partitions work as usual.
 
-Changes are gathered by key, and only each row's net change is made: deletes, then updates, then inserts, each as one
-statement over arrays of texts. What cannot be gathered is applied alone, after all that came before it.
+Changes are batched by key, and only each row's net change is applied: first deletes, then updates, then inserts, each
+as one statement over text arrays. A change that cannot be batched is applied individually, after all earlier changes.
 
-These statements are not the source's, so deferrable constraints are checked only at the commit. Until then two rows may
-have the same deferrable key: it narrows the search for a row, and all the row's values decide.
+These statements differ from the source's, so deferrable constraints are checked only at commit. Until then, two rows
+can have the same deferrable key. Such a key only narrows the search, and the row is identified by all its values.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from shardforge.sql.types.values import Array
 
 type Key = tuple[Any, ...]
 type Column = tuple[str, str]
-"""The name of a column and that of its type, as they stand in a statement."""
+"""A column's name and type name, as written in a statement."""
 
 _PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))
-"""The key of a row in a table that has no other."""
+"""The columns that identify a row in a table without a key."""
 STATEMENTS_MAX: Final = 64
-"""The most statements that a table keeps prepared. Each set of unchanged large values needs its own UPDATE."""
+"""The maximum number of prepared statements per table. Each set of unchanged TOASTed values needs its own UPDATE."""
 
 
 class _Search(NamedTuple):
-    """How a statement finds one row: these columns or expressions have the key, and the conditions hold."""
+    """The predicate that finds one row: the columns or expressions equal `key`, and the `conditions` hold."""
 
     columns: list[Column]
     key: list[Any]
@@ -48,21 +48,21 @@ class _Search(NamedTuple):
 
 
 class Target:
-    """Applies changes to one local table. It is valid while neither its definition nor the source's changes."""
+    """Applies changes to one local table. It is invalidated when the local or the source definition changes."""
 
     def __init__(self, session: Session, relation: Relation, table: Table, *, skips_conflicts: bool) -> None:
-        """With `skips_conflicts`, a new row whose key is taken is left out. Raises: 55000 if columns are missing."""
+        """With `skips_conflicts`, an insert with a duplicate key is skipped. Raises: 55000 if columns are missing."""
         catalog, names = session.catalog, [column.name for column in relation.columns]
         check_columns(catalog, table, names)
         self.relation, self.table = relation, table
         self.name = ("ONLY " if table.partitioning is None else "") + quote_qualified(relation.schema, relation.name)
         self._parts = list(with_partitions(catalog, table))
         self.fires = any(t.enabled in "RA" and t.row for one in self._parts for t in one.triggers)
-        """Whether triggers look at the changes, and so must see them in their order."""
+        """Whether row triggers fire for the changes, which must then be applied in their original order."""
         self.missed: Counter[int] = Counter()
-        """How many updates and deletes have found no row, by their kind."""
+        """The number of updates and deletes that matched no row, by kind."""
         self.unsent = 0
-        """How many new rows have come without a large value."""
+        """The number of inserted rows that arrived without one of their TOASTed values."""
         self._session = session
         self._deferrable = [index.constraint_oid for one in self._parts for index in one.indexes if index.deferrable]
         own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
@@ -77,9 +77,9 @@ class Target:
         self._written = [place for place, name in enumerate(names) if own[name].generated is None]
         self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
         self._is_named_by_all_values = relation.identity == "f"
-        """Whether the source names a row by all its values."""
+        """Whether the source identifies a row by all its values (REPLICA IDENTITY FULL)."""
         sent = [own[name].id for name in names]
-        if self._is_named_by_all_values:  # any key of ours finds the row, and does so quickly
+        if self._is_named_by_all_values:  # any local key finds the row efficiently
             self._keys = key_places(table, sent)
         self._lookups = lookups(reader, table, sent) if self._is_named_by_all_values and not self._keys else []
         self._types: dict[str, str] = {}
@@ -93,11 +93,11 @@ class Target:
         self._inserts: dict[Key | int, Values] = {}
 
     def is_current(self, catalog: CatalogSnapshot) -> bool:
-        """Whether the table and its partitions are still defined as they were."""
+        """Whether the definitions of the table and its partitions are unchanged."""
         return all(catalog.table_by_id(one.id) is one for one in self._parts)
 
     def key_text(self, change: RowChange) -> str:
-        """Return the key of a change's row, as text for a message."""
+        """Format the key of a changed row for an error message."""
         row, places = change.old or change.new or [], self._keys or self._written
         values = ("null" if row[place] is None else str(row[place])[:100] for place in places)
         return f"({', '.join(self._columns[place][0] for place in places)})=({', '.join(values)})"
@@ -106,7 +106,7 @@ class Target:
         return tuple([row[place] for place in self._keys])
 
     def _stored(self, row: Values | None) -> Values | None:
-        """Return a row as its columns here round or pad it, so that a search finds what an insert has stored."""
+        """Round and pad a row as its local columns would, so that a search matches what an insert stored."""
         if row is None or not self._coercions:
             return row
         row = row.copy()
@@ -118,7 +118,7 @@ class Target:
     # ---- gathering -------------------------------------------------------------------------------
 
     def gather(self, change: RowChange) -> bool:
-        """Keep a change for `flush`. Return False if it has to be applied `alone`."""
+        """Add a change to the batch for `flush`. Returns False if it must be applied with `alone`."""
         kind, old, new = change.kind, self._stored(change.old), self._stored(change.new)
         inserts, updates = self._inserts, self._updates
         if not self._keys:
@@ -127,7 +127,7 @@ class Target:
             return kind == INSERT
         key = self._key(old or new or [])
         if self._is_named_by_all_values and old is not None and inserts.get(key, old) != old:
-            return False  # two rows have this key at the source, and the insert will report the conflict
+            return False  # two source rows have this key, and the insert will report the conflict
         if new is None:
             if inserts.pop(key, None) is None:
                 updates.pop(key, None)
@@ -146,7 +146,7 @@ class Target:
         return True
 
     async def flush(self) -> None:
-        """Apply what is gathered."""
+        """Apply the batched changes."""
         deletes, updates, inserts = self._deletes, self._updates, self._inserts
         self._deletes, self._updates, self._inserts = {}, {}, {}
         if deletes:
@@ -163,7 +163,7 @@ class Target:
             await self._insert(inserts.values())
 
     async def alone(self, change: RowChange) -> None:
-        """Apply one change by itself. Call `flush` before."""
+        """Apply a single change. Call `flush` first."""
         kind, old, new = change.kind, self._stored(change.old), self._stored(change.new)
         if kind == INSERT:
             await self._insert([new or []])
@@ -188,14 +188,14 @@ class Target:
         return [f"{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
 
     async def _search(self, old: Values | None, new: Values | None) -> _Search | None:
-        """Return the search that finds just the row of a change, or None if the row is not there."""
+        """Return a search that matches exactly the changed row, or None if the row does not exist."""
         if self._keys:
             return _Search(self._columns_at(self._keys), list(self._key(old or new or [])), [])
         if old is None:
             raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
         found = await self._place_of(old, self._lookups)
         plain = [lookup for lookup in self._lookups if not lookup.is_computed]
-        # A column's own collation may give an expression another value than the sent text does.
+        # Under a column's own collation, an index expression can have a different value than for the replicated text.
         return await self._place_of(old, plain) if found is None and plain != self._lookups else found
 
     async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
@@ -213,7 +213,7 @@ class Target:
         return _Search([(text, self._types[text]) for text in given], [values[text] for text in given], conditions)
 
     async def _terms(self, old: Values, lookup: Lookup) -> Sequence[Any] | None:
-        """Return the texts of a row's terms in an index, or None if the index's predicate leaves the row out."""
+        """Return a row's index terms as text, or None if the index's predicate excludes the row."""
         if not lookup.is_computed:
             return [old[term.place] for term in lookup.terms if term.place is not None]
         row = ", ".join(f"{cast} AS {name}" for name, cast in _parameters(self._columns))
@@ -223,18 +223,18 @@ class Target:
         return rows[0] if rows else None
 
     async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
-        """Find a row by all its values, and return a search that names it by its place."""
+        """Find a row by all its values, and return a search that identifies it by tableoid and ctid."""
         columns, key, conditions = await self._narrowed(old, indexes)
         casts = _parameters([*columns, *self._columns_at(self._written)])
         same = self._same(casts[: len(key)]) + conditions
-        # Texts are compared, as some types have no equality.
+        # Compare as text, because some types have no equality operator.
         same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
         text = f"SELECT tableoid::text, ctid::text FROM {self.name} t WHERE {' AND '.join(same) or 'true'} LIMIT 1"
         rows, _ = await self._execute(text, [*key, *[old[place] for place in self._written]])
         return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
 
     def _joined(self, count: int) -> str:
-        """Return the end of a statement that joins the table to arrays, the first of which hold the keys."""
+        """Return the clauses that join the table to the parameter arrays, the first of which hold the keys."""
         same = " AND ".join(f"t.{one}" for one in self._same(_casts(self._columns_at(self._keys))))
         return f"{_arrays(count)} WHERE {same}"
 
@@ -243,14 +243,14 @@ class Target:
         self.missed[DELETE] += max(len(keys) - count, 0)
 
     async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
-        """Update the columns at `places`. Each of the rows has its key, and then the new values."""
+        """Update the columns at the positions `places`. Each row consists of its key followed by the new values."""
         casts = _casts(self._columns_at([*self._keys, *places]))
         text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
         self.missed[UPDATE] += max(len(rows) - await self._run(text, rows), 0)
 
     async def _insert(self, rows: Collection[Values]) -> None:
-        # An update that brings a row into a row filter comes as an insert, without the large values that it has left
-        # alone. PostgreSQL's subscriber stores NULL for them too.
+        # An update that moves a row into a row filter arrives as an insert, without its unchanged TOASTed values.
+        # PostgreSQL's subscriber also stores NULL for them.
         if unsent := sum(UNCHANGED in row for row in rows):
             self.unsent += unsent
             rows = [[None if value is UNCHANGED else value for value in row] for row in rows]
@@ -264,12 +264,12 @@ class Target:
         await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
 
     async def _run(self, text: str, rows: Collection[Sequence[Any]]) -> int:
-        """Run a statement with an array for each column of the rows, and return how many it has changed."""
+        """Run a statement with one array parameter per column, and return the number of rows affected."""
         arrays = [Array(one) for one in zip(*rows, strict=True)] or [Array((None,) * len(rows))]
         return (await self._execute(text, arrays))[1]
 
     async def _execute(self, text: str, parameters: Sequence[Any]) -> tuple[list[tuple[Any, ...]], int]:
-        """Run a statement, and return its rows and the number in its tag."""
+        """Run a statement, and return its rows and the row count from its command tag."""
         session, prepared = self._session, self._prepared.get(text)
         if prepared is None or not session.is_fresh(prepared):
             [statement] = parse(text)
@@ -285,7 +285,7 @@ class Target:
 
 
 async def truncate(session: Session, targets: Sequence[Target], *, restart: bool) -> None:
-    """Empty tables. A partitioned one is named too if all its partitions are, as its foreign keys demand."""
+    """Truncate tables. If all partitions of a table are included, so is the table, as its foreign keys require."""
     catalog, emptied = session.catalog, {target.table.id for target in targets}
     names = [target.name for target in targets]
     for table in catalog.tables():
@@ -296,7 +296,7 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
 
 
 def _as_stored(session: Session, type_oid: int, typmod: int) -> Callable[[str], str] | None:
-    """Return the function that gives a text as an assignment under this modifier leaves it. A cast would cut it."""
+    """Return a function that coerces text as an assignment with this typmod would. A cast would truncate it instead."""
     if (coerce := coercion(type_oid, typmod, False)) is None:
         return None
     read, write = input_function(type_oid, session.settings, typmod), output_function(type_oid, session.settings)
@@ -304,7 +304,7 @@ def _as_stored(session: Session, type_oid: int, typmod: int) -> Callable[[str], 
 
 
 def _equality(reader: Reader, type_oid: int) -> str:
-    """Return a type's equality operator with its schema. An extension's lies outside the worker's search path."""
+    """Return a type's schema-qualified equality operator. An extension's is not on the worker's search path."""
     schema = "pg_catalog" if element_of(type_oid) else reader.schema_of(type_oid, 0)
     return f"OPERATOR({quote_identifier(schema)}.=)"
 
@@ -315,7 +315,7 @@ def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
 
 
 def _parameters(columns: Sequence[Column]) -> list[tuple[str, str]]:
-    """Return the name of each column, and its value as a parameter, so the planner knows that one row is wanted."""
+    """Return each column's name and its value as a scalar parameter, so that the planner expects a single row."""
     return [(name, f"${place + 1}::text::{type_name}") for place, (name, type_name) in enumerate(columns)]
 
 
@@ -324,7 +324,7 @@ def _assigned(casts: Sequence[tuple[str, str]]) -> str:
 
 
 def _arrays(count: int) -> str:
-    """Return a FROM item `u` that unnests the parameters. Rows without columns come as one array of NULLs."""
+    """Return a FROM item `u` that unnests the parameters. Rows without columns are passed as one array of NULLs."""
     count = count or 1
     arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
     return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"

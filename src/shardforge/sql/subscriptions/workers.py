@@ -1,7 +1,7 @@
-"""The controller runs a worker for each enabled subscription: it copies new tables, and then applies changes.
+"""Runs a worker on the controller for each enabled subscription. It copies new tables and then applies changes.
 
-A change that breaks a constraint is a conflict, and disables the subscription until an operator resolves it. After any
-other error the worker starts again from the stored position, so it recovers by itself from the loss of either side.
+A change that violates a constraint is a conflict, and disables the subscription until an operator resolves it. After
+any other error the worker retries from the stored position, so it recovers automatically from a failure of either side.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 
 BACKOFF: Final = Backoff(0.25, 5.0)
-"""The first pause after an error, and the longest."""
+"""The initial and the maximum delay before a retry."""
 _PASSING: Final = ("08", "40", "53", "55P03", "57")
-"""The SQLSTATEs of errors that pass by themselves, and have nothing to do with the changes."""
+"""The SQLSTATEs of transient errors, which are unrelated to the changes being applied."""
 _SETTINGS: Final = {
     "session_replication_role": "replica",
     "search_path": "pg_catalog",
@@ -54,9 +54,9 @@ log = logging.getLogger("shardforge.replication")
 
 
 def subscriptions_job(instance: Instance) -> Job:
-    """The job that keeps a worker for each enabled subscription, and replaces it when that is altered.
+    """Return the job that runs a worker for each enabled subscription, and restarts it when the subscription changes.
 
-    A cluster that is read only runs none.
+    A read-only cluster runs no workers.
     """
     changed, catalog = asyncio.Event(), instance.catalog
     workers: dict[tuple[int, Subscription], asyncio.Task[None]] = {}
@@ -92,7 +92,7 @@ def subscriptions_job(instance: Instance) -> Job:
 
 
 class Worker:
-    """Runs one subscription as it was defined when the worker began, and starts again after errors."""
+    """Runs one subscription, as defined when the worker started, and retries after errors."""
 
     def __init__(self, instance: Instance, database: int, subscription: Subscription) -> None:
         self._instance, self._database, self._subscription = instance, database, subscription
@@ -102,12 +102,12 @@ class Worker:
         self._attempts = positions.Attempts(instance.clock.wall_us() - UNIX_EPOCH_TO_2000_US)
 
     def job(self) -> Job:
-        """The worker's job. The errors of attempts are the subscription's own, so only others reach the runner."""
+        """Return the worker's job. It handles replication errors itself, so only other errors reach the job runner."""
         oid = self._subscription.id
         return Job("subscription worker", Lifetime.CONTROLLER, lambda: preemptible(self.run()), None, subject=oid)
 
     async def run(self) -> None:
-        """Work until this is cancelled."""
+        """Run until cancelled."""
         self._instance.attempts[self._subscription.id] = self._attempts
         care = comparison_job(self._instance, self._subscription, self._session)
         beside = [self._instance.start(care)] if self._subscription.name == MOVE else []
@@ -126,12 +126,12 @@ class Worker:
                 if await self._handle_error(failure):
                     return
             except DatabaseError as error:
-                log.debug("the error of a subscription could not be stored: %s", error)
+                log.debug("could not store a subscription's error: %s", error)
             pause = BACKOFF.first if state.applied_us else BACKOFF.after(pause)
             await self._instance.clock.sleep(pause)
 
     async def _attempt(self, state: positions.Receiving) -> DatabaseError:
-        """Work until an error, and return it."""
+        """Replicate until an error occurs, and return the error."""
         self._instance.receiving[state.subscription] = state
         try:
             session = self._session()
@@ -144,13 +144,13 @@ class Worker:
             return internal_error(error)
         finally:
             del self._instance.receiving[state.subscription]
-        raise AssertionError("a stream has no end")
+        raise AssertionError("a stream ends only with an error")
 
     def _session(self) -> Session:
         catalog = self._instance.catalog.snapshot_of(self._database)
         owner = None if catalog is None else catalog.role_by_id(self._subscription.owner)
         if catalog is None or owner is None:
-            raise DatabaseError("the subscription's database has gone", "3D000")
+            raise DatabaseError("the subscription's database no longer exists", "3D000")
         chosen = _SETTINGS | {"session_authorization": owner.name, "application_name": self._subscription.name}
         return Session(self._instance, user=owner.name, database=catalog.database.name, settings=Settings(chosen))
 
@@ -179,10 +179,10 @@ class Worker:
             applier.report(answer=True)
 
     async def _handle_error(self, error: DatabaseError) -> bool:
-        """Deal with the error that has ended an attempt. Return True if the subscription was disabled for it.
+        """Handle the error that ended an attempt. Returns True if the subscription was disabled as a result.
 
-        An error of gathered changes is not reported yet: the next attempt applies them carefully, to find the one that
-        fails.
+        An error in a batch is not reported yet. The next attempt applies the changes one at a time, to find the one
+        that fails.
         """
         step, subscription = self._step, self._subscription
         passing = error.sqlstate.startswith(_PASSING) or isinstance(error, NetworkError)
@@ -190,13 +190,13 @@ class Worker:
             self._careful_until = step.transaction
             return False
         if error.sqlstate.startswith(("40", "57")) and not isinstance(error, NetworkError):
-            log.info('subscription "%s" begins again: %s', subscription.name, error.message)
+            log.info('subscription "%s" will retry: %s', subscription.name, error.message)
             return False
         self._attempts.errors += 1
         stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
         text = self._explained(error, stops=stops)
         if text != self._logged_error:
-            log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "tries again", text)
+            log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "will retry", text)
             self._logged_error = text
         await self._store_error(text)
         if stops:
@@ -218,17 +218,17 @@ class Worker:
         return quote_identifier(self._subscription.name)
 
     def _explained(self, error: DatabaseError, *, stops: bool) -> str:
-        """Return the error's text with its place and its remedy."""
+        """Return the error's text, with the table where it occurred and how to resolve it."""
         step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
         if isinstance(error, NetworkError):
             return positions.NO_SOURCE + (f"{step.failed_at}: {said}" if step and step.failed_at else said)
-        # A deferred check fails at the commit, where only the error knows its table.
+        # A deferred check fails at commit, where only the error itself identifies the table.
         if place := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
             said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {place}: {said}"
         if not stops:
             return said
-        said += f" Change or delete what is in the way here, then run ALTER SUBSCRIPTION {self._name} ENABLE."
+        said += f" Fix or delete the conflicting local data, then run ALTER SUBSCRIPTION {self._name} ENABLE."
         if isinstance(step, Applier):
             skip = f"ALTER SUBSCRIPTION {self._name} SKIP (lsn = '{lsn_text(step.transaction)}')"
-            said += f" To leave the whole transaction out instead, first run {skip}."
+            said += f" To skip the whole transaction instead, first run {skip}."
         return said

@@ -76,7 +76,7 @@ async def a_table_that_is_no_longer_published_is_not_taken_for_copied(both):
     await both.source.execute("CREATE PUBLICATION p FOR TABLE t")
     with after_the_first("export", lambda: both.source.execute("DROP TABLE t; CREATE TABLE t AS SELECT 'new' AS id")):
         await both.copy.execute(f"CREATE SUBSCRIPTION s CONNECTION '{both.connection}' PUBLICATION p")
-        told = "SELECT last_error LIKE '%does not publish%REFRESH PUBLICATION%' FROM pg_stat_subscription"
+        told = "SELECT last_error LIKE '%no longer publishes%REFRESH PUBLICATION%' FROM pg_stat_subscription"
         await eventually(lambda: both.copy.fetchval(told), True)
     await both.source.execute("ALTER PUBLICATION p ADD TABLE t")
     await both.copied()

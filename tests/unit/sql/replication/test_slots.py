@@ -73,7 +73,7 @@ async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, c
         await client.execute("ALTER SYSTEM SET replication.slot_keep_sec = 1")
         await eventually(lambda: client.fetchval("SELECT wal_status FROM pg_replication_slots"), "lost")
         assert await holds.oldest(INFINITY) == INFINITY
-        assert "is given up at 1 s" in caplog.text
+        assert "will be invalidated at 1 s" in caplog.text
         with await replicating(both.port) as consumer:
             assert await sqlstate_of(consumer.rows(START)) == "55000"
 
