@@ -1,15 +1,15 @@
-"""This package simulates a whole cluster in one process and in virtual time, to find bugs that need faults to show.
+"""This package simulates a whole cluster in one process and in virtual time, to find bugs that only faults expose.
 
-`shardforge sim` and the tests call `run.simulate` with a seed. It runs the real code of the nodes over simulated
-clocks, disks and networks, while `faults` disturbs them and the clients of one of the `workloads` record their results.
-Then it ends all faults and checks the history. `traffic.measure` counts the messages of a large cluster instead.
-`search` runs many seeds, each of which chooses its own limits and `options`.
+`shardforge sim` and the tests call `run.simulate` with a seed. It runs the real node code on simulated clocks, disks
+and networks, while `faults` injects failures and the clients of the `workloads` record their results. It then heals all
+faults and checks the history. `traffic.measure` instead counts the messages of a large cluster. `search` runs many
+seeds, each of which chooses its own limits and `options`.
 
 Invariants:
 - The same program, seed and options give the same run. Nothing may depend on real time or on unseeded randomness.
-- A run fails if the history is wrong, a node logs an internal error, the cluster does not recover, or replicas differ.
-  It also fails if a lock, pending commit, intent or record is left, or if READ COMMITTED gets 40001
-without a missed reclaim.
+- A run fails if the history is invalid, a node logs an internal error, the cluster does not recover, or replicas
+  differ. It also fails if a lock, pending commit, intent or commit record is left behind, or if READ COMMITTED gets
+  40001 although no lock reclaim was missed.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it stands in for clients
+CALLS_MAY_YIELD = True  # its callees can be preempted, because it acts as the clients

@@ -1,4 +1,4 @@
-"""The ways in which a simulated node is sick: it runs and answers, but its disk, its links or its processor are bad."""
+"""Simulates gray failures ("ailments"): a node runs and responds, but its disk, links or CPU are degraded."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
 
 type Ailment = Callable[[World, SimNode, float, float], Awaitable[None]]
-"""It lets a node suffer for the given seconds. The last argument says how badly, from 0 to 1."""
+"""Degrades a node for the given number of seconds. The last argument is the severity, from 0 to 1."""
 
 CRAWL_SECONDS: Final = (0.3, 1.5)
 DISTANCE_SECONDS: Final = (0.06, 0.2)
-"""Each way."""
+"""One-way latency."""
 LOSS: Final = (0.1, 0.3)
 QUOTA_SECONDS: Final = (0.1, 0.3)
-"""The period of a limit of processor time."""
+"""The period of a CPU quota."""
 QUOTA_SHARE: Final = 0.1
 STALL_SECONDS: Final = (0.3, 0.8)
 
@@ -36,33 +36,33 @@ async def _keep[T](setting: dict[T, float], key: T, value: float, seconds: float
 
 
 async def hung_disk(world: World, node: SimNode, seconds: float, _severity: float) -> None:
-    """No call to the disk returns."""
+    """Make every disk call hang."""
     await _keep(world.disk_delays, node.id, math.inf, seconds)
 
 
 async def crawling_disk(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """Each call to the disk takes a good part of a second, or more."""
+    """Make every disk call take a large fraction of a second or longer."""
     await _keep(world.disk_delays, node.id, _between(CRAWL_SECONDS, severity), seconds)
 
 
 async def far(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """All messages to and from the node are late by the same time."""
+    """Add a constant latency to all messages to and from the node."""
     await _keep(world.distances, node.id, _between(DISTANCE_SECONDS, severity), seconds)
 
 
 async def lossy(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """The node's links lose packets, which TCP sends again."""
+    """Make the node's links lose packets, which TCP retransmits."""
     await _keep(world.losses, node.id, _between(LOSS, severity), seconds)
 
 
 async def throttled(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """The process is stopped for most of each short period."""
+    """Stop the process for most of each short period."""
     period = _between(QUOTA_SECONDS, severity)
     await _in_turns(world, node, seconds, stands=(1 - QUOTA_SHARE) * period, runs=QUOTA_SHARE * period)
 
 
 async def starved(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """As `throttled`, but the kernel counts that time as a wait for a core, as it does in a container."""
+    """Like `throttled`, but the kernel counts the time as waiting for a core, as it does in a container."""
     node.clock.fill_core(seconds)
     try:
         await throttled(world, node, seconds, severity)
@@ -71,7 +71,7 @@ async def starved(world: World, node: SimNode, seconds: float, severity: float) 
 
 
 async def pausing(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """The process stands still again and again, for about an election timeout."""
+    """Pause the process repeatedly, each time for about an election timeout."""
     await _in_turns(world, node, seconds, stands=_between(STALL_SECONDS, severity), runs=0.7)
 
 

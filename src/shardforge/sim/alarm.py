@@ -1,6 +1,6 @@
-"""A server's alarm in a simulation. A seeded count of calls takes the place of its timer.
+"""Simulates the server's preemption alarm, using a seeded count of function calls instead of a timer.
 
-The count depends on the build and on what the process has cached, so only a new process plays such a run again.
+The count depends on the build and on what the process has cached, so such a run is reproducible only in a new process.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from shardforge.adapters.alarm import may_stop
 from shardforge.scheduler.slices import Scheduler
 
 CALLS_A_SLICE = 400
-"""The mean number of calls before the alarm rings. Binding and planning a short statement take some thousands."""
+"""The mean number of calls before the alarm fires. Binding and planning a short statement take a few thousand."""
 
 
 class CountingAlarm:
-    """Stops the preemptible work of a scheduler after a seeded number of calls, as soon as `may_stop` allows it."""
+    """Preempts a scheduler's work after a seeded number of calls, as soon as `may_stop` allows it."""
 
     def __init__(self, scheduler: Scheduler, seed: int, stops: Counter[str]) -> None:
         self._scheduler = scheduler
@@ -28,7 +28,7 @@ class CountingAlarm:
         self._calls_left = 0.0
 
     def set(self) -> None:
-        """Begin to count. The scheduler calls this whenever preemptible work goes on."""
+        """Start counting. The scheduler calls this whenever preemptible work resumes."""
         self._calls_left = self._dice.expovariate(1 / CALLS_A_SLICE)
         sys.setprofile(self._look)
 
@@ -42,4 +42,5 @@ class CountingAlarm:
                 self._stops[frame.f_globals["__name__"]] += 1
                 sys.setprofile(None)
                 scheduler.ends = -inf
-                sys.call_tracing(scheduler.yield_point, ())  # else no other work would be counted until this goes on
+                # Otherwise no other work would be counted until this resumes.
+                sys.call_tracing(scheduler.yield_point, ())

@@ -1,4 +1,4 @@
-"""Compares a replica's row cache with its engine after each batch. A stale entry would lose an update."""
+"""Checks a replica's row cache against its engine after each batch. A stale entry would cause a lost update."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from shardforge.storage.rocksdb.large_values import is_stub
 
 
 def check_cache(cache: NewestCache, engine: Engine, keys: Sequence[bytes]) -> None:
-    """Raise AssertionError if the cache has another version of a written key than the engine's newest."""
-    if isinstance(engine, MemoryEngine) and engine.spoiled:  # the product is to find that damage, and not this check
+    """Raise AssertionError if the cached version of a written key differs from the engine's newest version."""
+    if isinstance(engine, MemoryEngine) and engine.spoiled:  # the node must detect this corruption, not this check
         return
     for key in keys:
         cached = cache.young.get(key) or cache.old.get(key)

@@ -1,6 +1,7 @@
-"""The properties that a workload's history must satisfy, whatever happened to the cluster meanwhile. Pure functions.
+"""Checks the consistency properties that a workload's history must satisfy under any faults. Pure functions.
 
-An operation whose client heard nothing (`unknown`) may have taken effect at any time after it was begun, or never.
+An operation whose client got no response (`unknown`) may have taken effect at any time after it began, or never.
+
 Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe's memoisation of it.
 """
 
@@ -16,7 +17,7 @@ FOREVER = float("inf")
 
 @dataclass(slots=True)
 class Operation:
-    """One operation on one key. `began` and `ended` are ranks in the order of events."""
+    """One operation on one key. `began` and `ended` are positions in the global order of events."""
 
     kind: str
     """"read" or "write"."""
@@ -29,7 +30,7 @@ class Operation:
 
 
 def linearizable(operations: Sequence[Operation], initial: Any = None) -> bool:
-    """Whether the operations on one register can be put in one order that respects time and values."""
+    """Whether the operations on one register have a total order that is consistent with real time and their values."""
     counted = [o for o in operations if o.outcome == "ok" or (o.kind == "write" and o.outcome == "unknown")]
     counted.sort(key=lambda o: o.began)
     ends = [o.ended if o.outcome == "ok" else FOREVER for o in counted]
@@ -58,7 +59,7 @@ def linearizable(operations: Sequence[Operation], initial: Any = None) -> bool:
 
 @dataclass(slots=True)
 class Element:
-    """One step of a transaction over lists: `values` is the one appended, or those read."""
+    """One step of a list-append transaction. `values` holds the value appended or the values read."""
 
     kind: str
     """"append" or "read"."""
@@ -68,7 +69,7 @@ class Element:
 
 @dataclass(slots=True)
 class Transaction:
-    """A transaction over lists; `began` and `ended` as of an operation."""
+    """A list-append transaction. `began` and `ended` have the same meaning as in `Operation`."""
 
     began: float
     ended: float = FOREVER
@@ -77,10 +78,12 @@ class Transaction:
 
 
 def wrong_lists(transactions: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
-    """The anomalies in a history of transactions that read lists and append to them.
+    """Return the anomalies in a history of transactions that read lists and append to them.
 
-    `final` gives the order of the appends. Looked for: appends lost, doubled, or there though refused; halves of
-    transactions; reads that are no prefix; and cycles of the dependencies, with those of real time among them.
+    `final` gives the order of the appends. This detects appends that are lost, duplicated or present despite an abort,
+    partially applied transactions, reads that are not a prefix of the final list, and cycles in the dependency graph,
+    including real-time dependencies.
+
     Source: Kingsbury and Alvaro, Elle (2020), section 4; Adya's G0, G1 and G2.
     """
     wrong = [
@@ -122,7 +125,7 @@ def _wrong_reads(transaction: Transaction, final: Mapping[int, Sequence[int]]) -
 
 
 def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
-    """The transactions on cycles, if there are any."""
+    """Report the transactions on dependency cycles, if there are any."""
     writer = {
         (e.key, e.values[0]): number
         for number, transaction in enumerate(committed)
@@ -140,7 +143,7 @@ def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]
             follows(writer[key, one], writer[key, next_one])
     for number, transaction in enumerate(committed):
         if transaction.outcome != "ok":
-            continue  # what it read was never told
+            continue  # its reads were never returned to the client
         for element in transaction.elements:
             if element.kind == "read":
                 seen, values = len(element.values), final[element.key]
@@ -155,7 +158,10 @@ def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]
 
 
 def _follow_time(committed: Sequence[Transaction], after: dict[int, set[int]]) -> None:
-    """Add real-time order: a transaction precedes those begun after its end. Moments are nodes, to keep edges few."""
+    """Add real-time edges, so that a transaction precedes all that began after it ended.
+
+    Points in time become extra graph nodes, which keeps the number of edges small.
+    """
     moments: list[tuple[float, int, bool]] = []
     for number, transaction in enumerate(committed):
         moments.append((transaction.began, number, True))

@@ -1,4 +1,4 @@
-"""A client of a simulated cluster: it asks any node, waits for so long, and says what it does not know."""
+"""Simulates a client, which sends requests to any node, times out, and reports when an outcome is unknown."""
 
 from __future__ import annotations
 
@@ -23,16 +23,19 @@ TIMEOUT_SECONDS = 3.0
 COMMAND_SECONDS = 8.0
 TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
-"""How long a client waits for a node that stands still, before it tries another."""
+"""The maximum time that a client waits for a paused node before it tries another."""
 EXCUSE_SECONDS = 1.0
-"""A missed reclaim is counted before its entry is applied, and also takes the locks that are granted in between."""
+"""The grace period for a 40001 after a missed lock reclaim.
+
+A missed reclaim is counted before its log entry is applied, and also revokes the locks granted in between.
+"""
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 AT_HOME = 0.8
 KEPT = 0.9
-"""How often a connection is used again."""
+"""The probability that a connection is reused."""
 
 REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000", "53100", "58000", "58030"}
-"""The SQLSTATEs of a statement or transaction that had no effect, and that the client may try again."""
+"""The SQLSTATEs that mean a statement or transaction had no effect and can be retried."""
 UNKNOWN = {"40003", "08006", "08007"}
 
 
@@ -50,7 +53,7 @@ class Answer[T]:
 
 
 class _WatchedSession:
-    """A session, with its last statement and the isolation level of its last transaction."""
+    """Wraps a session, and records its last statement and the isolation level of its last transaction."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -61,7 +64,7 @@ class _WatchedSession:
         return getattr(self._session, name)
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> Any:
-        """Run one statement to its end, as `Session.execute` does."""
+        """Run one statement to completion, like `Session.execute`."""
         self.statement = text
         if text.startswith("BEGIN"):
             self.read_committed = text == "BEGIN" or text.endswith("READ COMMITTED")
@@ -69,47 +72,51 @@ class _WatchedSession:
 
 
 class Client:
-    """One of several; it has one request under way at a time."""
+    """A simulated client, which has at most one request in flight."""
 
     _ranks = count(1)
 
     def __init__(self, world: World, nodes: Sequence[SimNode], number: int, wired: float, patience: int) -> None:
-        """`wired`: how often it speaks PostgreSQL's protocol, and does not use a session directly."""
+        """`wired` is the probability of using the PostgreSQL wire protocol instead of a direct session."""
         self.number = number
         self._wired = wired
         self.patience = patience
         self.remote = self
-        """Its connection to the run's second cluster, if there is one."""
+        """The corresponding client on the run's second cluster, if there is one."""
         self.home: SimNode | None = None
-        """The node at which it begins most sessions."""
+        """The node on which it opens most sessions."""
         self.last_error = ""
         self.random = world.random
         self.answers: Counter[str] = Counter()
-        """How often it was told what, and "followed": by a follower."""
+        """The number of attempts by outcome. "followed" counts the reads served by a follower."""
         self.unexpected: list[str] = []
-        """Errors that no client should ever be told."""
+        """Errors that no client should ever receive."""
         self.time = world.time
         self.places = world.places
         self._world = world
         self._nodes = nodes
         self._counted = deque([(0.0, 0)])
-        """The number of excuses at the beginning of each recent attempt."""
+        """The time of each recent attempt, with the count of events until then that can justify a 40001."""
         self._kept: list[tuple[SimNode, Driver]] = []
 
     def rank(self) -> int:
-        """The next place in the order of events."""
+        """Return the next position in the global order of events."""
         return next(self._ranks)
 
     async def attempt[T](
         self, work: Callable[[Session], Awaitable[T]], *, standby: bool = False, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
-        """Run `work` in a session of its own on a node that serves; `standby`: on one that answers only stale reads."""
+        """Run `work` in its own session on a serving node or, with `standby`, on a node that serves only
+        stale reads.
+        """
         answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
         self.answers[answer.outcome] += 1
         return answer
 
     async def _watched[T](self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
-        """READ COMMITTED may get 40001 only if a silent process has lost its locks, or a commit was aborted."""
+        """Run `work`, checking that READ COMMITTED gets 40001 only if a process lost its locks or a commit
+        was aborted.
+        """
         watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
             return await work(cast("Session", watched))
@@ -126,7 +133,7 @@ class Client:
         return counted[0][1]
 
     def _excuses(self) -> int:
-        stops = len(self._nodes[0].failures) if len(self._nodes) == 1 else 0  # no other replica takes a commit over
+        stops = len(self._nodes[0].failures) if len(self._nodes) == 1 else 0  # no other replica can take over a commit
         return stops + sum(node.locks_lost for node in self._nodes)
 
     async def _attempt[T](self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
@@ -150,7 +157,7 @@ class Client:
         return await self._outcome(node.sessions.begin(run(), instance), seconds)
 
     async def _connected[T](self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
-        """Run `work` over a connection to any node; over the last one, if that is still good."""
+        """Run `work` over a wire connection to any node, reusing the last connection if it is still usable."""
         await asyncio.sleep(self._world.delay())
         kept = self._kept.pop() if self._kept else None
         if kept is not None and kept[0].id in self._world.avoided:
@@ -170,7 +177,7 @@ class Client:
         return answer
 
     async def visit[T](self, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str) -> Answer[T]:
-        """Run `work` over a new connection to any node, and close it. `login`: its further parameters."""
+        """Run `work` over a new connection to any node, and close it. `login` has additional startup parameters."""
         await asyncio.sleep(self._world.delay())
         node = self.random.choice(self._nodes)
         if not node.running:
@@ -188,12 +195,15 @@ class Client:
             await self._world.while_paused(node.id)
             if not driver.idle:
                 await driver.log_in(**login)
-            return await work(cast("Session", driver))  # workloads ask for nothing else
+            return await work(cast("Session", driver))  # workloads use only what both provide
 
         return await self._outcome(asyncio.create_task(run()), seconds)
 
     async def ask[T](self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
-        """The result of `work` on a node that serves. Raises its errors, and NetworkError when no answer comes."""
+        """Run `work` on a serving node and return its result.
+
+        Raises its errors, or NetworkError if it does not respond.
+        """
         node = await self._find(False, seconds)
         if node is None or node.instance is None:
             raise NetworkError("no node serves", "08001")
@@ -215,7 +225,7 @@ class Client:
         return answer
 
     def read_metrics(self) -> None:
-        """Have each node compute its metrics and its readiness, which it must be able to do in any state."""
+        """Make each node compute its metrics and readiness, which must work in any state."""
         for node in self._nodes:
             if node.running and (parts := node.node.parts) is not None:
                 node.node.metrics()
@@ -223,7 +233,7 @@ class Client:
                     parts.safety.why_not_caught_up(node.store.membership.incarnation)
 
     async def insist[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Repeat `work` until it succeeds, with more time in each attempt."""
+        """Retry `work` until it succeeds, with a longer timeout on each attempt."""
         seconds = TIMEOUT_SECONDS
         while not (answer := await self.attempt(work, seconds=seconds)).ok:
             assert not self.unexpected, "no repetition mends that"
@@ -234,7 +244,7 @@ class Client:
     async def read_at_follower[T](
         self, work: Callable[[Session], Awaitable[T]], level: str, *, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
-        """Run `work` in a session on some node that answers it as a follower; "refused" where the node cannot."""
+        """Run `work` as a follower read on a random node. The outcome is "refused" if the node cannot serve it."""
         node = self.random.choice(self._nodes)
         await asyncio.sleep(self._world.delay())
         lifecycle = node.lifecycle
@@ -292,24 +302,24 @@ class Client:
 
 
 async def rows_of(session: Session, sql: str, *params: Any) -> list[tuple[Any, ...]]:
-    """The rows of one statement."""
+    """Run a statement and return its rows."""
     rows, _ = await session.execute(sql, params)
     return [tuple(row) for row in rows]
 
 
 async def execute_all(statements: Sequence[str], session: Session) -> None:
-    """Run some statements."""
+    """Run the statements in order."""
     for statement in statements:
         await session.execute(statement)
 
 
 async def succeeds(session: Session, statement: str, *sqlstates: str) -> bool:
-    """Whether a statement succeeds, which may fail with these errors."""
+    """Run a statement. Returns False if it fails with one of `sqlstates`, and raises any other error."""
     return await ends_well(session.execute(statement), *sqlstates)
 
 
 async def ends_well(work: Awaitable[Any], *sqlstates: str) -> bool:
-    """The same for any work."""
+    """Like `succeeds`, for any awaitable."""
     try:
         await work
     except DatabaseError as error:
@@ -320,7 +330,7 @@ async def ends_well(work: Awaitable[Any], *sqlstates: str) -> bool:
 
 
 async def copy_in(connection: Session, command: str, data: bytes, random: Random) -> bool:
-    """Send a COPY's data in pieces that end anywhere. Return False if it is refused for a duplicate key."""
+    """Send COPY data in chunks with arbitrary boundaries. Returns False if it fails on a duplicate key."""
     size = random.randint(len(data) // 8 + 1, len(data) // 2 + 1)
     pieces = [data[start : start + size] for start in range(0, len(data), size)]
     return await ends_well(cast("Driver", connection).copy_in(command, pieces), "23505")

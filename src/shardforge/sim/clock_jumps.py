@@ -1,4 +1,4 @@
-"""Clocks that jump, and are put right again: one that the others outvote, or so many that the cluster follows them."""
+"""Injects temporary clock jumps, on one node that the others outvote or on enough nodes to mislead the cluster."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from shardforge.sim.world import World
 
 JUMPS_US = (120_000_000, 2 * 86_400_000_000)
 SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
-"""After the restart of all nodes, the records do not show that a clock is behind by so little."""
+"""After all nodes restart, their stored state cannot reveal that a clock is behind by such a small amount."""
 ONE_CLOCK = 0.7
 TOGETHER = 0.6
-"""How often several clocks jump by the same amount."""
+"""The probability that several clocks jump by the same amount."""
 TICK_SECONDS = 0.1
 
 
 class ClockJumps:
-    """Lets clocks jump, one fault at a time."""
+    """Injects clock jumps, one fault at a time."""
 
     def __init__(self, world: World, nodes: Sequence[SimNode]) -> None:
         self._world = world
@@ -28,7 +28,7 @@ class ClockJumps:
         self._recovering: asyncio.Task[None] | None = None
 
     async def jump(self, node: SimNode, seconds: float) -> None:
-        """Let a node's clock be wrong for a while, and at times those of others too."""
+        """Offset a node's clock for a while, and sometimes the clocks of other nodes too."""
         if self._busy or (self._recovering is not None and not self._recovering.done()):
             return
         choice = self._world.random
@@ -51,8 +51,8 @@ class ClockJumps:
             self._recovering = asyncio.create_task(self._recover())
 
     async def _recover(self) -> None:
-        """Wait until every node knows that its clock is right, and the controller goes by the true time."""
-        while not self._knows_the_time():  # noqa: ASYNC110 - several nodes, looked at from outside
+        """Wait until every node considers its clock correct and the controller uses the true time."""
+        while not self._knows_the_time():  # noqa: ASYNC110 - polls several nodes from outside
             await asyncio.sleep(TICK_SECONDS)
         self._world.time.recover()
 

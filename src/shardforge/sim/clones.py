@@ -1,8 +1,9 @@
-"""The fault `clone`: a copy of a node's disk is started at another address (docs/internals/identity.md).
+"""Implements the `clone` fault, which starts a copy of a node's disk at another address (docs/internals/identity.md).
 
-The original goes on for a moment after the copy was made, so the copy lacks votes and entries. Then the original runs,
-is down and comes back, or is cut off. The clients' histories judge safety. This module demands progress: one of the two
-stops for good, and the other one serves with all its replicas. That one is the node for the rest of the run.
+The original keeps running briefly after the copy is made, so the copy lacks some votes and log entries. The original
+then keeps running, crashes and returns, or is partitioned. The clients' histories check safety. This module checks
+liveness: one of the two must stop permanently, and the other must serve with all its replicas. The survivor acts as the
+node for the rest of the run.
 """
 
 from __future__ import annotations
@@ -17,30 +18,30 @@ from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
 
 AWAY_SECONDS_MAX: Final = 6 * SILENCE_SECONDS
-"""The original is away for up to so long, unless its copy serves or stops before."""
+"""The maximum time that the original is unavailable. It returns earlier if the copy starts serving or stops."""
 PROGRESS_SECONDS: Final = 30.0
-"""Other faults go on meanwhile, and a takeover needs some seconds in which all voters answer."""
+"""The liveness timeout. Other faults continue, and a takeover needs a few seconds in which all voters respond."""
 TICK_SECONDS: Final = 0.1
 
 
 class Clones:
-    """The copies of one simulation, one at a time."""
+    """Injects the clone faults of one simulation, one at a time."""
 
     def __init__(self, world: World, nodes: Sequence[SimNode], mistakes: list[str]) -> None:
         self.under_way = False
-        """Whether a stale copy of a disk exists. A rollback has one too."""
+        """Whether a stale copy of a disk exists. The rollback fault also sets this."""
         self.refused = 0
-        """Copies that have stopped for good."""
+        """The number of copies that stopped permanently."""
         self.takeovers = 0
-        """Originals that have."""
+        """The number of originals that stopped permanently."""
         self._world = world
         self._nodes = nodes
         self._mistakes = mistakes
         self._made = 0
 
     async def clone(self, node: SimNode, seconds: float) -> None:
-        """Copy a node's disk, and start the copy after some seconds. Requires: no replica is damaged."""
-        # Real nodes would refuse a copy from before the cluster key.
+        """Copy a node's disk, and start the copy after `seconds`. Requires: no replica is corrupt."""
+        # Real nodes would reject a copy that predates the cluster key.
         if self.under_way or not node.key.required:
             return
         self.under_way, self._made = True, self._made + 1
@@ -64,7 +65,7 @@ class Clones:
         await self._let_try(twin)
 
     async def _behind_a_cut(self, node: SimNode, twin: SimNode) -> None:
-        """The two do not reach each other. Half of the time some nodes stay on the original's side."""
+        """Partition the original from its copy. Half of the time, some nodes stay on the original's side."""
         world = self._world
         share = world.random.choice((0.0, 0.5))
         near = {one.address for one in self._nodes if one is node or world.random.random() < share}
@@ -84,7 +85,7 @@ class Clones:
                     one.start()
             if node.running or twin.running:
                 return not (node.running and twin.running)
-            return not (node.is_starting or twin.is_starting)  # a full disk may have failed both starts
+            return not (node.is_starting or twin.is_starting)  # a full disk can make both starts fail
 
         await _demand(one_has_stopped, "both go on")
         if twin.running:
@@ -100,7 +101,7 @@ class Clones:
 
 
 def has_caught_up(node: SimNode) -> bool:
-    """Whether all replicas of a running node have reached their floors."""
+    """Whether all replicas of a running node have reached their floors (the most they may have acknowledged before)."""
     assert node.host is not None, "running"
     floors = node.host.floors
     return all(has_reached(one.group.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
@@ -112,7 +113,7 @@ async def _demand(holds: Callable[[], bool], otherwise: str) -> None:
 
 
 async def comes_true(holds: Callable[[], bool], seconds: float) -> bool:
-    """Wait for a condition, and return whether it has held in time."""
+    """Wait for a condition, and return whether it became true in time."""
     for _ in range(round(seconds / TICK_SECONDS)):
         if holds():
             return True

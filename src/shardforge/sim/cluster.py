@@ -1,7 +1,7 @@
-"""The nodes of a simulated cluster. Each is the real `Node`, in an environment of virtual time without sockets.
+"""Defines the nodes of a simulated cluster. Each runs the real `Node` in virtual time, without sockets.
 
-`SimNode` is what outlives a process: its machine, its disk, and the supervisor that starts it. A node that crashes
-keeps what it had made durable, and nothing else. What a session was doing is never heard of again.
+`SimNode` represents what outlives a process: its machine, its disk, and the supervisor that starts it. A node that
+crashes keeps only its durable state. Requests that were in flight get no response.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 
 PORT = 5432
 OPERATOR = "operator"
-"""The address from which commands come."""
+"""The source address of operator commands."""
 RESTART_SECONDS = 1.0
 SHARDS = 2
 FACTOR = 3
@@ -67,27 +67,27 @@ DOWN_AFTER_SECONDS = 3
 DRIFT_MAX = 0.01
 FLUSH_ENTRIES = 15
 LOG_ENTRIES_MAX = 30
-"""So few that a node which was away for a moment needs a snapshot."""
+"""Small enough that a node needs a snapshot after a brief outage."""
 PIECE_BYTES = 512
-"""So little that a snapshot takes many pieces, and can be interrupted between them."""
+"""Small enough that a snapshot has many chunks, and can be interrupted between them."""
 SCRUB_RATE = 5000
-"""So much that each replica is read every few seconds, and so little that clients meet damage too."""
+"""High enough to scrub each replica every few seconds, but low enough that clients also hit corruption."""
 GC_RETENTION_SECONDS = 2
 MAX_STALENESS_MS = 1500
 COLUMNS_ROWS_MIN = 2
 COLUMNS_WAIT_MS = 200
-"""Beside RocksDB, even small tables get a columnar copy. It too has threads and real files."""
+"""With RocksDB, even small tables get a columnar copy, which also uses threads and real files."""
 SHARD_BYTES_MAX = 1 << 30
-"""So much that a shard splits only when it is told to."""
+"""Large enough that shards split only on command."""
 SHARD_LOAD_MAX = 0
 SETTINGS = Settings(Balance(threshold=0.2, slack_bytes=500), moves_max=2)
-"""Nodes may differ by so little that replicas move now and then."""
+"""The imbalance tolerance is small enough that replicas move occasionally."""
 STEADY = Settings(SETTINGS.balance, balancing=False)
-"""The controller moves nothing for the sake of balance."""
+"""Settings with rebalancing disabled."""
 
 
 def founding_shards(count: int, nodes: int) -> list[ShardDescriptor]:
-    """The shards of a new cluster, whose replicas are on the first of its voting nodes."""
+    """Return the shards of a new cluster, with replicas on the first voting nodes."""
     return initial_shards(count, [NodeId(n + 1) for n in range(min(FACTOR, nodes))])
 
 
@@ -108,7 +108,7 @@ def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing:
         ),
         sharding=replace(
             config.sharding,
-            strategy="hash",  # so that tables of a few rows lie in several shards
+            strategy="hash",  # so that even tiny tables span several shards
             initial_shard_count=SHARDS,
             max_shard_size=SHARD_BYTES_MAX,
             max_shard_load=SHARD_LOAD_MAX,
@@ -125,10 +125,10 @@ def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing:
 
 
 class SimNode:
-    """One node through all its starts."""
+    """One node, across all its restarts."""
 
     stops_when_dismissed = True
-    """False lets a test take a node back that has left."""
+    """Set this to False so that a test can readmit a node that has left."""
 
     def __init__(
         self,
@@ -148,19 +148,19 @@ class SimNode:
         version: ClusterVersion = NEWEST,
         seeds: Sequence[str] = (),
     ) -> None:
-        """Node `number` of the `nodes` that found a cluster, the last `observers` of which never vote.
+        """Create node `number` of a cluster with `nodes` founding nodes, the last `observers` of which never vote.
 
-        `processes`: so many nodes share each machine. The machines' first processes have the lowest numbers.
-        `streaming`: every transaction is so large that its writes do not wait for its commit.
-        `analyzing`: statistics are renewed in the background.
-        `rocksdb`: its engines are real, and so the run is not exact.
-        `shards`: the cluster begins with these, each on its voters.
-        `version`: the cluster begins at this one.
-        `seeds`: the node is no founder, and joins the members at these addresses as a machine of its own.
+        `processes`: the number of nodes per machine. The machines' first processes have the lowest numbers.
+        `streaming`: every transaction is treated as large, so it sends its writes before it commits.
+        `analyzing`: statistics are refreshed in the background.
+        `rocksdb`: use real RocksDB engines, which makes the run nondeterministic.
+        `shards`: the initial shards, each placed on its voters.
+        `version`: the initial cluster version.
+        `seeds`: the node is not a founder, and joins the members at these addresses as a separate machine.
         """
         self.id = NodeId(number)
         self.address = f"node{number}:{PORT}"
-        escalating = streaming and number % 2 == 1  # so that locks on spans meet each other, and row locks too
+        escalating = streaming and number % 2 == 1  # so that span locks conflict with each other and with row locks
         self.config = configure(
             _config(
                 asynchronous=asynchronous,
@@ -170,16 +170,16 @@ class SimNode:
                 rocksdb=rocksdb,
             )
         )
-        """The configuration file, which the node reads at a start and at a reload."""
+        """The contents of the configuration file, which the node reads on start and on reload."""
         files = SimFiles(self.address, world.random)
         self.disk: SimDisk = SimRocksDisk(files) if self.config.storage.engine == "rocksdb" else SimMemoryDisk(files)
         self.agent = NodeAgent
-        """It stands for the release that is installed, from the next start on."""
+        """Represents the installed release. A change takes effect at the next start."""
         self.failures: list[str] = []
-        """Replicas that stopped and starts that failed, and why."""
+        """Descriptions of replica failures and failed starts."""
         self.has_left = False
         self.key_file: Callable[[], str] | None = (lambda: world.key.secret) if seeds else None
-        """Gives the secret in its key file, if it has one. The operator fetches it anew for each start."""
+        """Returns the secret in the node's key file, if it has one. The operator fetches it again for each start."""
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
         self._settings = settings
@@ -200,11 +200,11 @@ class SimNode:
             rate = self._machine.clock_rate
         self.clock = SimClock(world, self.id, rate, world.random.randrange(-SKEW_US_MAX, SKEW_US_MAX))
         self._life: asyncio.Task[None] | None = None
-        """It runs while there is a process."""
+        """The task that runs for the lifetime of the current process."""
         self._dying: set[asyncio.Task[None]] = set()
         self._twin: SimNode | None = None
         self._counters: list[TenureCounters] = []
-        """Those of all processes of this node and of its copies."""
+        """The counters of every process of this node and of its copies."""
         world.listeners.append(lambda: self.node.server.connection(False) if self.running else None)
         self._make_node()
 
@@ -214,14 +214,14 @@ class SimNode:
         founding = self._founding._replace(cluster_id=self._world.cluster_id)
         machine = founding.machines.get(self.id)
         self.node = Node(self._config_now(), self._environment(), seeds=self._seeds, founding=founding, machine=machine)
-        """The present process, or the last one."""
+        """The current process, or the most recent one."""
         self.sessions = SimSessions(self.node.sessions)
 
     async def _read_config(self) -> Config:
         return self._config_now()
 
     async def _read_key(self, _security: SecurityConfig) -> ClusterKey:
-        while self.key_file is not None and not self.key_file():  # the cluster has none yet
+        while self.key_file is not None and not self.key_file():  # the cluster has no key yet
             await self.clock.sleep(RESTART_SECONDS)
         return ClusterKey("" if self.key_file is None else self.key_file())
 
@@ -289,21 +289,21 @@ class SimNode:
     async def _listen(self, _server: Server) -> tuple[str, int]:
         return split_address(self.address)
 
-    # ---- what clients and judges see -------------------------------------------------------------
+    # ---- state visible to clients and checkers ---------------------------------------------------
 
     @property
     def running(self) -> bool:
-        """Whether the node runs, and has its id."""
+        """Whether the node is running and has its id."""
         return self._life is not None and self.node.parts is not None
 
     @property
     def is_starting(self) -> bool:
-        """Whether it has a process that does not run yet, or that will try again."""
+        """Whether it has a process that is still starting, or that will retry its start."""
         return self._life is not None and not self.running
 
     @property
     def serves(self) -> bool:
-        """Whether it takes writes."""
+        """Whether it accepts writes."""
         return self.running and self.node.sessions.serves
 
     @property
@@ -323,7 +323,7 @@ class SimNode:
 
     @property
     def standby(self) -> Instance | None:
-        """The instance of stale reads, while this node reaches no majority."""
+        """The instance that serves stale reads while this node cannot reach a majority."""
         return self.node.lifecycle.stale_reads.standby if self.running else None
 
     @property
@@ -338,7 +338,7 @@ class SimNode:
 
     @property
     def services(self) -> ShardServices:
-        """The leaders and the way to all shards, of a node that runs."""
+        """The shard leaders and shard routing of a running node."""
         return self.node.services
 
     @property
@@ -349,7 +349,7 @@ class SimNode:
 
     @property
     def locks_lost(self) -> int:
-        """How often this node's leaders have taken a silent process's locks, in all its lives."""
+        """The number of times that this node's leaders revoked an unresponsive process's locks, across all restarts."""
         return sum(counters.locks_lost for counters in self._counters)
 
     @property
@@ -366,40 +366,40 @@ class SimNode:
 
     @property
     def record(self) -> Record:
-        """The claims on the node's disk."""
+        """The identity claims stored on the node's disk."""
         return read_record(self.disk.directory)
 
     def session(self, instance: Instance | None = None) -> Session:
-        """A new session of the superuser, on a node that has an instance."""
+        """Open a superuser session. The node must have an instance."""
         instance = instance or self.instance
         assert instance is not None, "only a node with an instance has sessions"
         return Session(instance, user="shardforge", database="shardforge")
 
     def connect(self) -> Driver:
-        """A new connection of a client, to a node that runs."""
+        """Open a client connection. The node must be running."""
         return Driver(self.node.server.connection(False), self._world.random)
 
     def begin[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run a client's work on this node; it is cancelled when the node ceases to serve, or to live."""
+        """Run a client's work on this node. It is cancelled when the node stops serving or exits."""
         return self.sessions.begin(work, self.instance)
 
     async def ask[A, T](self, method: Method[A, T], argument: A, seconds: float = 0.0) -> T:
-        """Send an operator's command over the network. Raises DatabaseError, which is 08006 if no answer comes."""
+        """Send an operator command over the network. Raises DatabaseError, with 08006 if there is no response."""
         network = self._world.networks.get(OPERATOR) or SimNetwork(self._world, OPERATOR)
         answer = await network.ask(self.address, method.name, packed(argument), seconds or method.seconds)
         return unpacked(answer, method.gives)
 
-    # ---- life ------------------------------------------------------------------------------------
+    # ---- lifecycle -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start a process, unless there is one or the node has ended for good. A member runs at the return."""
+        """Start a process, unless one exists or the node has stopped permanently. A member is running on return."""
         if self._life is None and not self.record.superseded and not self.has_left:
             self._make_node()
             self._terminated = asyncio.Event()
             self._life = asyncio.create_task(self._live(self.node, Begun(self.node.start()), self._terminated))
 
     async def _live(self, node: Node, starting: Begun, terminated: asyncio.Event) -> None:
-        """Do what `shardforge start` does, and start again as a supervisor would."""
+        """Run the node like `shardforge start`, and restart it as a supervisor would."""
         try:
             if not starting.ended:
                 await starting
@@ -415,7 +415,7 @@ class SimNode:
             finally:
                 belonging.cancel()
             await node.stop()
-        if self._life is asyncio.current_task():  # else it has crashed in this very moment
+        if self._life is asyncio.current_task():  # otherwise it has just crashed
             self._exit()
             if not terminated.is_set():
                 self.start()
@@ -429,11 +429,11 @@ class SimNode:
             self.has_left = True
 
     async def stop(self) -> None:
-        """Stop the process as SIGTERM does, and return when it has ended."""
+        """Stop the process as SIGTERM would, and wait for it to exit."""
         if self._life is not None and self.running:
             self._terminated.set()
             await asyncio.wait([self._life])
-        else:  # it may wait for its cluster for ever
+        else:  # it could be waiting for its cluster forever
             await self.crash()
 
     async def crash(self) -> None:
@@ -443,10 +443,10 @@ class SimNode:
             await asyncio.sleep(0)
 
     def _exit(self) -> None:
-        """From this moment on the process reaches no node, no client and no disk."""
+        """Disconnect the process from all nodes, clients and its disk, and start tearing it down."""
         node, life, self._life = self.node, self._life, None
         self._network.unplug()
-        self._world.resume(self.id)  # a process that stands still can be killed
+        self._world.resume(self.id)  # a paused process can be killed
         node.sessions.instance = None
         for connection in list(node.server.connections):
             connection.abort()
@@ -462,19 +462,22 @@ class SimNode:
         dying.add_done_callback(self._dying.discard)
 
     async def cleared_up(self) -> None:
-        """Return when the tasks of its crashed runs have ended. These reach neither disk nor network, and time out."""
+        """Wait for the tasks of crashed processes to end.
+
+        They cannot reach the disk or the network, so they time out.
+        """
         if self._dying:
             await asyncio.wait(self._dying)
 
     # ---- disks -----------------------------------------------------------------------------------
 
     def take_disk_of(self, node: SimNode, address: str) -> None:
-        """Have what a crash would leave of a node's disk now, and an address, from the next start on."""
+        """From the next start, use `address` and a crash-consistent copy of the current disk of `node`."""
         self.disk.close()
         self.disk, self.address = node.disk.copy(address), address
 
     def copy_to(self, host: str) -> SimNode:
-        """A node that does not run yet, on another host, with what a crash would leave of this one's disk now."""
+        """Return a node on another host, not yet started, with a crash-consistent copy of this node's disk."""
         twin = copy.copy(self)
         twin._life = twin._machine = None
         twin.address = f"{host}:{PORT}"
@@ -483,14 +486,14 @@ class SimNode:
         return twin
 
     async def forget_copy(self) -> None:
-        """End the copy, if it runs."""
+        """Stop the copy, if there is one."""
         twin, self._twin = self._twin, None
         if twin is not None:
             await twin.crash()
             twin.disk.close()
 
     def spoil(self, shard: ShardId, *, log: bool, compacted: bool) -> None:
-        """Let the disk lose bytes of a replica: of its log, or of a value, which a compaction may have read."""
+        """Corrupt a replica's log or one of its values. With `compacted`, a compaction reads the corrupt value."""
         replica = self.node.host.find(shard)
         assert replica is not None, "here"
         if log:
@@ -507,7 +510,7 @@ async def _clear_up(node: Node, life: asyncio.Task[None] | None, work: Sequence[
 
 
 async def end_all(nodes: Sequence[SimNode]) -> None:
-    """Crash the nodes that run, and wait until nothing of them is left."""
+    """Crash all running nodes, and wait until their tasks have ended."""
     for node in nodes:
         await node.forget_copy()
         await node.crash()

@@ -1,7 +1,7 @@
-"""Cuts single links of a simulated cluster, and demands progress while they are cut.
+"""Cuts individual links in a simulated cluster, and checks that the cluster makes progress while they are cut.
 
-Other faults would excuse any delay, so a run with these trials has no others. Each trial cuts links that leave a
-well-connected majority, and may restart a node behind them. It is judged by what clients see.
+Other faults could justify any delay, so a run with these trials injects no others. Each trial cuts links while leaving
+a well-connected majority, and may restart a node behind them. The checks use only what clients observe.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
 
 PROGRESS_SECONDS: Final = 10.0
-"""So long after a cut, a majority of the nodes has answered every kind of statement."""
+"""The time after a cut within which a majority of nodes must have executed every kind of statement."""
 ANSWER_SECONDS: Final = 1.5
-"""The part of that time which the statements have."""
+"""The part of PROGRESS_SECONDS that is allowed for the statements themselves."""
 STEADY_SECONDS: Final = 4.0
 RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + 2 * PROGRESS_SECONDS
 SETTLE_SECONDS: Final = 3.0
@@ -34,7 +34,10 @@ TABLE: Final = "beside_cuts"
 
 
 def cut_link(world: World, link: Link) -> Callable[[], None]:
-    """Cut a link both ways, or lose its messages one way, or block its connections one way. The result heals it."""
+    """Cut a link in both directions, drop its messages in one, or block its connections in one.
+
+    Returns a function that heals the link.
+    """
     where, both = world.random.choice([(world.cut, True), (world.cut, False), (world.blocked, False)])
     pairs: set[tuple[NodeId, NodeId]] = {link, (link.target, link.source)} if both else {link}
     where.update(pairs)
@@ -42,7 +45,7 @@ def cut_link(world: World, link: Link) -> Callable[[], None]:
 
 
 async def unanswered_at(nodes: Sequence[SimNode]) -> dict[NodeId, str]:
-    """Let a client of each node run every kind of statement at once. Return why those have not got through."""
+    """Run every kind of statement on all nodes concurrently. Returns the reason for each node that failed."""
     outcomes = await asyncio.gather(*(_try_everything(node) for node in nodes))
     return {node.id: outcome for node, outcome in zip(nodes, outcomes, strict=True) if outcome}
 
@@ -73,11 +76,11 @@ async def _try_everything(node: SimNode) -> str:
 
 
 async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> list[str]:
-    """What is wrong with a cluster whose links have just been cut, so that a majority of `voting` can serve."""
+    """Return the violations after links were cut in a way that lets a majority of `voting` keep serving."""
     await asyncio.sleep(PROGRESS_SECONDS - ANSWER_SECONDS)
     failed = await unanswered_at(nodes)
     told = {node.id for node in nodes if node.id not in failed}
-    for _ in nodes:  # a node that no message reaches is lost like any other, and its new clients may wait
+    for _ in nodes:  # a node that no message reaches counts as down, so its new clients may wait
         told |= {node for node in failed if any(_hears(world, node, other) for other in told)}
     slow = {node: why for node, why in failed.items() if why != REFUSED and node in told}
     wrong = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
@@ -92,7 +95,7 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
 
 
 async def all_come_back(nodes: Sequence[SimNode], is_back: Callable[[SimNode], bool]) -> bool:
-    """Whether all nodes are back within the longest probation."""
+    """Wait for all nodes to return, for at most the longest probation period. Returns whether they did."""
     for _ in range(round(RETURN_SECONDS / TICK_SECONDS)):
         if all(map(is_back, nodes)):
             return True
@@ -101,7 +104,7 @@ async def all_come_back(nodes: Sequence[SimNode], is_back: Callable[[SimNode], b
 
 
 def _hears(world: World, node: NodeId, other: NodeId) -> bool:
-    """Whether the other node's calls arrive, or its answers do."""
+    """Whether `node` receives the other node's requests or its responses."""
     can_ask = (node, other) not in world.cut | world.blocked
     return (other, node) not in world.cut and (can_ask or (other, node) not in world.blocked)
 
@@ -111,7 +114,7 @@ def _roles(nodes: Sequence[SimNode]) -> list[tuple[object, bool]]:
 
 
 class CutTrials:
-    """One trial after the other. `voting`: the nodes that are no observers."""
+    """Runs link-cut trials in sequence. `voting` lists the nodes that are not observers."""
 
     def __init__(self, world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> None:
         self.violations: list[str] = []
@@ -121,7 +124,7 @@ class CutTrials:
         self._voting = voting
 
     async def run(self, seconds: float) -> None:
-        """Begin trials for so long, and at least one. All nodes serve again at the end."""
+        """Start trials for `seconds`, and run at least one. All nodes must be serving again at the end."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while await self._all_serve() and not self.violations and (not self.count or loop.time() < end):
@@ -158,7 +161,10 @@ class CutTrials:
         return links
 
     def _leaves_a_majority(self, links: Sequence[Link]) -> bool:
-        """Whether most voting nodes reach each other, and every shard has one voter among them and most in reach."""
+        """Whether some majority of voting nodes is fully connected, and can lead every shard.
+
+        For each shard, that majority must include one of its voters and be able to reach most of them.
+        """
         apart = {frozenset(link) for link in links}
         hosts = [node.host for node in self._nodes if node.host is not None]
         groups = {replica.group.members.voters for host in hosts for replica in host.live if replica.group.is_leader}

@@ -1,4 +1,4 @@
-"""Faults of one node's files. Each takes the node and some seconds, and none may cost an acknowledged commit."""
+"""Injects faults into one node's files. Each takes a node and a duration, and must not lose acknowledged commits."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from shardforge.sim.world import World
 from shardforge.storage.files import matching
 
 WAIT_SECONDS = 3.0
-"""A fault waits this much longer for the rare operations of splits, snapshots and new segments."""
+"""Extra time that a fault lasts, to catch the rare file operations of splits, snapshots and new log segments."""
 FAILING_SHARE = 0.2
 
 
 async def flaky_disk(world: World, node: SimNode, seconds: float) -> None:
-    """Some operations of some kinds fail, so that steps end in their middle."""
+    """Fail a fraction of some kinds of file operation, so that multi-step procedures abort partway."""
     chance = world.random
     kinds, code = chance.sample(get_args(Operation), 2), chance.choice((errno.ENOSPC, errno.EIO))
     if node.id not in world.failing:
@@ -28,7 +28,7 @@ async def flaky_disk(world: World, node: SimNode, seconds: float) -> None:
 
 
 async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
-    """The power fails between two operations on names. Other crashes come only between two blocking calls."""
+    """Cut the power between two directory operations. Other crashes occur only between blocking calls."""
     gone = asyncio.Event()
 
     def fails(kind: Operation) -> int | None:
@@ -47,9 +47,10 @@ async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
 
 
 async def bit_rot(world: World, node: SimNode, _seconds: float) -> None:
-    """Bytes are damaged that the node has in a second place, and a start finds that.
+    """Corrupt data that the node can recover, and restart it so that it detects the corruption.
 
-    Any node has a copy of each .toml. A lone one also makes some anew, and salvages a log's header and the catalog.
+    Every node has a copy of each .toml file. A single-node cluster also regenerates some of them, and salvages a log
+    header and the catalog.
     """
     host, chance = node.host, world.random
     if host is None or not host.replicas or not node.serves or node.id in world.failing.keys() | world.broken:

@@ -1,8 +1,8 @@
-"""The disk of a simulated node: its files (`sim/files.py`), and the engines in their folders.
+"""Simulates a node's disk: its files (`sim/files.py`) and the storage engines in their directories.
 
-The data directory and the Raft logs are bytes in those files. An engine's folder is there too, but looks empty.
-Its content is kept beside the files, under the folder's inode, so it follows each rename and is lost with the folder.
-That content is a memory engine, or a real folder of RocksDB, whose threads make a run inexact.
+The data directory and the Raft logs are stored in the simulated files. An engine's directory exists there too, but
+appears empty. Its content is stored separately, keyed by the directory's inode, so it follows renames and is lost with
+the directory. That content is a memory engine, or a real RocksDB directory, whose threads make a run nondeterministic.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from shardforge.storage.wal.format import unpack_mark
 from shardforge.storage.wal.recovery import MARK_NAME, segment_name
 
 ROCKSDB_BYTES = 4 << 20
-"""The block cache of a node, and as much for its memtables."""
+"""The size of a node's block cache, and also of its memtables."""
 
 
 class SimDisk(Engines):
@@ -47,33 +47,36 @@ class SimDisk(Engines):
 
     @abstractmethod
     def copy(self, name: str) -> SimDisk:
-        """Another disk with what a loss of power would leave of this one now."""
+        """Return a new disk with what would survive on this one if the power failed now."""
 
     @abstractmethod
     def spoil_engine(self, engine: Engine, *, compacted: bool) -> None:
-        """Lose some bytes of an engine's data. `compacted`: a compaction reads them."""
+        """Corrupt some of an engine's data. With `compacted`, a compaction reads the corrupt data."""
 
     @property
     def directory(self) -> DataDirectory:
-        """The data directory without its lock, to be read from outside the node."""
+        """The data directory without its lock, for reading from outside the node."""
         return DataDirectory(self.files.mount / "simulated", -1, self.files)
 
     def spoil_log(self, shard: int, *, header: bool = False) -> None:
-        """Damage a durable byte of a log. Its mark is stored first, or damage at its end would pass for a torn tail."""
+        """Corrupt a durable byte of a log.
+
+        Its mark is persisted first, or corruption at the end would look like a torn tail.
+        """
         files, folder = self.files, self.directory.shard(shard).wal
         files.write_back(folder / MARK_NAME)
         if mark := unpack_mark(files.read(folder / MARK_NAME)):
             files.flip(folder / segment_name(mark.sequence), 0 if header else files.random.randrange(mark.offset))
 
     def crash(self) -> SimDisk:
-        """Return the disk that the next start finds. Whatever the dying process still writes goes to this one."""
+        """Return the disk that the next start will see. Later writes by the dying process go to the old disk."""
         return self.copy(self.files.name)
 
     def close(self) -> None:
-        """Release what lies outside this process's memory."""
+        """Release any resources outside this process's memory."""
 
     def new_folder(self, shard: Path) -> Path:
-        """A free name, which does not depend on other runs in this process."""
+        """Return an unused name that does not depend on other runs in this process."""
         return next(path for n in self._numbers if not self.files.exists(path := shard / f"{DATA}.{n}"))
 
     def _inode(self, folder: Path) -> int:
@@ -86,7 +89,7 @@ class SimDisk(Engines):
 
 @dataclass(slots=True)
 class _Content:
-    """The content of a folder, and the engine that has it now: `exchange` passes it to another one."""
+    """A directory's content, identified by the engine that holds it now. `exchange` moves it to another engine."""
 
     folder: Path
     engine: MemoryEngine
@@ -126,7 +129,7 @@ class SimMemoryDisk(SimDisk):
         self._contents: dict[int, _Content] = {}
 
     def copy(self, name: str) -> SimDisk:
-        """Each engine keeps its first unflushed batches, as RocksDB may have flushed them by itself."""
+        """Each engine keeps a random prefix of its unflushed batches, because RocksDB may flush on its own."""
         copy = SimMemoryDisk(self.files.after_crash(name))
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
             content = self._contents[inode]
@@ -142,7 +145,7 @@ class SimMemoryDisk(SimDisk):
             engine.compacted_damage = compacted
 
     def open(self, folder: Path, *, damaged: bool = False, roomy: bool = False) -> Engine:
-        """An engine with what the folder's last one has flushed."""
+        """Open an engine with the data that the directory's previous engine flushed."""
         content = self._contents.get(self._inode(folder))
         return self._put(folder, MemoryEngine() if content is None else content.engine.crash())
 
@@ -152,25 +155,25 @@ class SimMemoryDisk(SimDisk):
         return engine
 
     def folder_of(self, engine: Engine) -> Path:
-        """The folder of the engine's content."""
+        """Return the directory that holds the engine's content."""
         assert isinstance(engine, _FolderEngine)
         return engine.content.folder
 
     def retire(self, engine: Engine) -> None:
-        """Do nothing: a memory engine has no work in the background."""
+        """Do nothing, because a memory engine has no background work."""
 
     def checkpoint(self, engine: Engine, folder: Path) -> None:
-        """Give the folder a copy of the engine's pairs."""
+        """Copy the engine's pairs to the directory."""
         assert isinstance(engine, MemoryEngine)
         self._put(folder, MemoryEngine(dict(engine.pairs)))
 
     def export(self, engine: Engine, folder: Path) -> Export:
-        """The engine's pairs as one file."""
+        """Export the engine's pairs as one file."""
         self.files.check("create")
         return MemoryExport(engine)
 
     def receive(self, folder: Path) -> Import:
-        """A place for such a file."""
+        """Return a destination for an exported file."""
         return MemoryImport(lambda pairs: self._put(folder, MemoryEngine(pairs)))
 
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
@@ -179,9 +182,9 @@ class SimMemoryDisk(SimDisk):
 
 
 class SimRocksDisk(SimDisk):
-    """A disk with real RocksDB in a temporary folder. The columnar copy, spills and workers' files lie there too.
+    """A disk with real RocksDB in a temporary directory, which also holds the columnar copy, spills and worker files.
 
-    These real files neither fail nor fill the disk.
+    These real files never fail, and do not count towards the disk's capacity.
     """
 
     kind = ROCKSDB
@@ -198,7 +201,7 @@ class SimRocksDisk(SimDisk):
         self._engines: list[Engine] = []
 
     def copy(self, name: str) -> SimDisk:
-        """Each engine keeps what it has in files."""
+        """Each engine keeps the data that is in its files."""
         copy = SimRocksDisk(self.files.after_crash(name))
         shutil.copytree(self.directory.path, copy.directory.path, dirs_exist_ok=True)
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
@@ -207,11 +210,11 @@ class SimRocksDisk(SimDisk):
         return copy
 
     def spoil_engine(self, engine: Engine, *, compacted: bool) -> None:
-        """Damage the first block of a table, and let a compaction or the engine's checks find that."""
+        """Corrupt the first block of an SST file, and let a compaction or the engine's checks detect it."""
         with suppress(StorageError, FileNotFoundError):
             engine.flush()
             tables = [path for path in self._rocks.folder_of(engine).glob("*.sst") if path.stat().st_nlink == 1]
-            if tables:  # one with several names is another shard's too
+            if tables:  # a hard-linked file is shared with another shard
                 with self.files.random.choice(sorted(tables)).open("r+b") as table:
                     table.write(b"lost")
             if compacted:
@@ -225,7 +228,7 @@ class SimRocksDisk(SimDisk):
         self._temporary.cleanup()
 
     def open_mirror(self, _owner: int, _shard: int, folder: str) -> RocksMirror:
-        """Follow an engine of another process."""
+        """Open a read-only mirror of another process's engine."""
         return RocksMirror(Path(folder), self._root / "mirrors", self._memory)
 
     def _new_content(self) -> Path:
@@ -235,30 +238,30 @@ class SimRocksDisk(SimDisk):
         return self._contents.setdefault(self._inode(folder), self._new_content())
 
     def open(self, folder: Path, *, damaged: bool = False, roomy: bool = False) -> Engine:
-        """Open RocksDB in the real folder."""
+        """Open RocksDB in the real directory."""
         content = self._content(folder)
         self._opened_in[content] = folder
         self._engines.append(self._rocks.open(content, damaged=damaged, roomy=roomy))
         return self._engines[-1]
 
     def folder_of(self, engine: Engine) -> Path:
-        """The simulated folder."""
+        """Return the engine's simulated directory."""
         return self._opened_in[self._rocks.folder_of(engine)]
 
     def retire(self, engine: Engine) -> None:
-        """End the engine's flushes and compactions."""
+        """Stop the engine's flushes and compactions."""
         self._rocks.retire(engine)
 
     def checkpoint(self, engine: Engine, folder: Path) -> None:
-        """Make a checkpoint in the real folder."""
+        """Create a checkpoint in the real directory."""
         self._rocks.checkpoint(engine, self._content(folder))
 
     def export(self, engine: Engine, folder: Path) -> Export:
-        """A checkpoint in a real folder."""
+        """Export a checkpoint in a real directory."""
         return self._rocks.export(engine, self._new_content())
 
     def receive(self, folder: Path) -> Import:
-        """A real folder for the files, which becomes the content of `folder` when they are whole."""
+        """Receive files into a real directory, which becomes the content of `folder` once they are complete."""
 
         def open_whole(content: Path) -> Engine:
             self._contents[self._inode(folder)] = content
@@ -267,12 +270,12 @@ class SimRocksDisk(SimDisk):
         return RocksImport(self._new_content(), open_whole)
 
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
-        """Do that in the real folders."""
+        """Rebuild the manifest in the real directories."""
         return self._rocks.make_manifest(self._content(damaged), self._content(folder))
 
 
 def scrub(checks: Iterable[Check]) -> None:
-    """Let a log or an engine find its damage now. Further faults spare a shard that is known to be damaged."""
+    """Make a log or an engine detect its corruption now. Later faults skip a shard that is known to be corrupt."""
     with suppress(DamageError):
         for check in checks:
             while check(ROCKSDB_BYTES)[1]:
@@ -280,7 +283,7 @@ def scrub(checks: Iterable[Check]) -> None:
 
 
 def _copy_at_one_moment(folder: Path, copy: Path) -> None:
-    """Copy the files of a running RocksDB. Its threads may change them meanwhile, and then this begins again."""
+    """Copy the files of a running RocksDB, retrying if its threads change them during the copy."""
 
     def sizes() -> dict[Path, int]:
         return {path: path.stat().st_size for path in folder.iterdir() if path.is_file()}

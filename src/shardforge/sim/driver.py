@@ -1,4 +1,4 @@
-"""A driver for simulated clients: PostgreSQL's protocol to the real connection of a node, without a socket."""
+"""Implements a PostgreSQL driver for simulated clients, attached to a node's real connection without a socket."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ _READERS: Final[dict[int, Callable[[str], Any]]] = {
     oids.BOOL: "t".__eq__,
 }
 _FIELD: Final = struct.Struct("!IHIhih")
-"""The fields of a column in a RowDescription, behind its name; the third is the type."""
+"""The fields that follow a column's name in a RowDescription. The third is the type OID."""
 
 
 class Driver(asyncio.Transport):
-    """One client's connection. Workloads use it as they use a session."""
+    """One client's connection. Workloads use it like a session."""
 
     def __init__(self, connection: Connection, chance: Random) -> None:
         super().__init__({"peername": ("127.0.0.1", 0)})
@@ -38,10 +38,10 @@ class Driver(asyncio.Transport):
         self._received = asyncio.StreamReader()
         self._closing = False
         self._names: dict[str, bytes] = {}
-        """The names of the statements that are prepared, by their texts."""
+        """The names of the prepared statements, by statement text."""
         self._prepared = 0
         self.idle = False
-        """Whether everything is answered, and no transaction is open."""
+        """Whether no request is outstanding and no transaction is open."""
         connection.connection_made(self)
 
     async def log_in(self, **parameters: str) -> None:
@@ -53,13 +53,13 @@ class Driver(asyncio.Transport):
             raise DatabaseError(error.message, "57P03") from error
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
-        """The rows and the tag of one statement, by the simple protocol or the extended one."""
+        """Run one statement over the simple or the extended protocol, and return its rows and command tag."""
         if not params and self._chance.random() < 0.5:
             return await self.execute_script(text)
         return await self.execute_many(text, [params])
 
     async def execute_many(self, text: str, executions: Sequence[Sequence[Any]]) -> tuple[list[Row], str]:
-        """The rows and the last tag of several executions of a statement, which are sent together with one Sync."""
+        """Pipeline several executions of a statement with one Sync. Returns all rows and the last command tag."""
         name, messages = self._names.get(text), []
         if name is None:
             self._prepared += 1
@@ -77,7 +77,7 @@ class Driver(asyncio.Transport):
         return found
 
     async def execute_script(self, text: str) -> tuple[list[Row], str]:
-        """The rows of all statements of a text, and the last tag, by the simple protocol."""
+        """Run a script over the simple protocol. Returns the rows of all its statements and the last command tag."""
         return await self._answer(message(b"Q", text.encode() + b"\0"))
 
     async def copy_in(self, command: str, pieces: list[bytes]) -> str:
@@ -114,7 +114,7 @@ class Driver(asyncio.Transport):
                 tag = body[:-1].decode()
             elif kind == b"E":
                 failure = self.error_of(body)
-            elif kind in (b"G", b"H", b"W"):  # a copy or a stream begins
+            elif kind in (b"G", b"H", b"W"):  # a COPY or a replication stream begins
                 return [], kind.decode()
         self.idle = found[1] == b"I"
         if failure is not None:
@@ -123,7 +123,7 @@ class Driver(asyncio.Transport):
 
     @staticmethod
     def error_of(body: bytes) -> DatabaseError:
-        """The error of an ErrorResponse."""
+        """Convert an ErrorResponse to an exception."""
         fields = {part[:1]: part[1:].decode() for part in body.split(b"\0")}
         return QueryError(fields[b"M"], fields[b"C"])
 
@@ -137,15 +137,15 @@ class Driver(asyncio.Transport):
     # ---- the node's side -------------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """The node answers."""
+        """Receive data that the node writes."""
         self._received.feed_data(bytes(data))
 
     def is_closing(self) -> bool:
-        """Whether the connection has ended."""
+        """Whether the connection is closed."""
         return self._closing
 
     def close(self) -> None:
-        """End the connection, from either side."""
+        """Close the connection, from either side."""
         if not self._closing:
             self._closing = True
             self._received.feed_eof()
@@ -154,7 +154,7 @@ class Driver(asyncio.Transport):
     abort = close
 
     def pause_reading(self) -> None:
-        """A client sends so little that it may all be on its way already."""
+        """Do nothing. A client sends so little data that all of it could already be in flight."""
 
     resume_reading = pause_reading
 

@@ -1,4 +1,4 @@
-"""The faults of a simulated cluster, from a seed: crashes, partitions, bad weather, disks, clocks, pauses."""
+"""Injects seeded faults into a simulated cluster: crashes, partitions, network and disk faults, clock jumps, pauses."""
 
 from __future__ import annotations
 
@@ -38,25 +38,25 @@ AT_A_TIME = 2
 SHARDS_MAX = 9
 COMMAND_SECONDS = 5.0
 MOVES_AWAY = 0.5
-"""How often it is a replica, and not the leadership, that goes to another node."""
+"""The probability that a move relocates a replica instead of transferring leadership."""
 AT_A_BUCKET = 0.7
-"""How often a shard is split between buckets, which may be empty, and not where it balances."""
+"""The probability of splitting a shard at a bucket boundary, possibly with an empty side, instead of evenly."""
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
 EXILE_SECONDS = 3.0
 IN_THE_LOG = 0.5
 FOUND_BY_A_COMPACTION = 0.5
 FOUND_BY_A_START = 0.5
-"""How often a node with a damaged replica crashes at once."""
+"""The probability that a node crashes right after one of its replicas is corrupted."""
 LAG_SECONDS_MAX = 6.0
-"""How long a node is cut off, at most, until the others' logs have gone on without it."""
+"""The maximum time that a node stays partitioned while waiting for the other nodes to truncate their logs past it."""
 TRANSFER_SECONDS_MAX = 3.0
 ROTATION_SECONDS_MAX = 15.0
 TICK_SECONDS = 0.002
 
 
 class Faults:
-    """Injects faults of some kinds for a while, up to two at a time, and then undoes them all."""
+    """Injects faults of the given kinds for a while, up to two at a time, and then heals them all."""
 
     def __init__(self, world: World, nodes: list[SimNode], kinds: Sequence[str]) -> None:
         self._world = world
@@ -64,23 +64,23 @@ class Faults:
         self._kinds = [(KINDS | OPERATIONS | DISASTERS)[kind] for kind in kinds]
         self._is_replacing = False
         self._key_goal = 0
-        """The last step of the key's rotation that is in progress, or 0."""
+        """The final step of the key rotation in progress, or 0."""
         self.has_replaced = False
         self._clocks = ClockJumps(world, nodes)
         self.injected = 0
         self.moves = 0
-        """Replicas and leaderships that were sent to other nodes."""
+        """The number of replica moves and leadership transfers started."""
         self.splits = 0
-        """Shards that were split, as far as the controller could tell."""
+        """The number of splits that the controller reported as successful."""
         self.merges = 0
-        """Shards that became a part of others, as far as the controller could tell."""
+        """The number of merges that the controller reported as successful."""
         self.mistakes: list[str] = []
-        """The unexpected consequences of faults."""
+        """The violations that were detected while injecting faults."""
         self.clones = Clones(world, nodes, self.mistakes)
         self.damages = 0
-        """Replicas of which a disk lost bytes."""
+        """The number of replicas that were corrupted."""
         self.interruptions = 0
-        """Snapshots that were disturbed in the midst of their transfer."""
+        """The number of snapshot transfers that were interrupted."""
 
     async def run(self, seconds: float) -> None:
         """Inject faults for some time, then heal."""
@@ -99,7 +99,7 @@ class Faults:
         await asyncio.sleep(max(0.0, end - loop.time()))
 
     async def heal(self) -> None:
-        """Undo everything."""
+        """Heal all faults."""
         self._world.cut.clear()
         self._world.blocked.clear()
         self._world.slow.clear()
@@ -110,17 +110,17 @@ class Faults:
             self._up(node)
 
     async def crash(self, node: SimNode, seconds: float) -> None:
-        """One node is gone for a while, with what it had not synced."""
+        """Crash one node for a while. It loses everything that it had not synced."""
         await self._down(node)
         await asyncio.sleep(seconds)
         self._up(node)
 
     async def loss(self, node: SimNode, seconds: float) -> None:
-        """One node is gone for so long that others may take its place."""
+        """Crash one node for long enough that its replicas may be replaced."""
         await self.crash(node, DOWN_AFTER_SECONDS + 2 * seconds)
 
     async def crash_all(self, _node: SimNode, seconds: float) -> None:
-        """The power fails everywhere."""
+        """Cut the power to all nodes."""
         for node in self._nodes:
             await self._down(node)
         await asyncio.sleep(seconds / 4)
@@ -137,14 +137,14 @@ class Faults:
             node.start()
 
     async def partition(self, _node: SimNode, seconds: float) -> None:
-        """Two sides that do not hear each other."""
+        """Partition the nodes into two groups."""
         side = {n.id for n in self._nodes if self._world.random.random() < 0.5}
         self._world.cut |= {(a.id, b.id) for a in self._nodes for b in self._nodes if (a.id in side) != (b.id in side)}
         await asyncio.sleep(seconds)
         self._world.cut.clear()
 
     async def one_way(self, node: SimNode, seconds: float) -> None:
-        """One node is not heard, or does not hear."""
+        """Drop all messages from one node, or all messages to it."""
         deaf = self._world.random.random() < 0.5
         others = [other.id for other in self._nodes if other is not node]
         self._world.cut |= {(o, node.id) if deaf else (node.id, o) for o in others}
@@ -152,60 +152,60 @@ class Faults:
         self._world.cut.clear()
 
     async def link(self, node: SimNode, seconds: float) -> None:
-        """One link is cut, both ways or one, and at times for so long that a node is excluded."""
+        """Cut one link in one or both directions, sometimes for long enough that a node is excluded."""
         if others := [other.id for other in self._nodes if other is not node]:
             heal = cut_link(self._world, Link(node.id, self._world.random.choice(others)))
             await asyncio.sleep(EXILE_SECONDS + seconds)
             heal()
 
     async def weather(self, _node: SimNode, seconds: float) -> None:
-        """Messages are lost, doubled, delayed and overtaken, and calls come late."""
+        """Drop, duplicate, delay and reorder messages, and deliver some calls late."""
         between = self._world.random.uniform
         self._world.weather = Weather(between(0, 0.3), between(0, 0.3), between(0.0005, 0.02), 0.1, between(0, 0.1))
         await asyncio.sleep(seconds)
         self._world.weather = Weather()
 
     async def late(self, _node: SimNode, seconds: float) -> None:
-        """Many calls arrive after their repetitions, while Raft is not disturbed."""
+        """Deliver many calls after their retries, without disturbing Raft."""
         self._world.weather = Weather(late=self._world.random.uniform(0.05, 0.4))
         await asyncio.sleep(seconds)
         self._world.weather = Weather()
 
     async def slow_disk(self, node: SimNode, seconds: float) -> None:
-        """A disk takes a hundred times as long."""
+        """Make a disk a hundred times slower."""
         self._world.slow.add(node.id)
         await asyncio.sleep(seconds)
         self._world.slow.discard(node.id)
 
     async def sickness(self, node: SimNode, seconds: float) -> None:
-        """A node has one of the ailments, at times for so long that it counts as sick."""
+        """Give a node one of the `AILMENTS`, sometimes for long enough that it is marked as sick."""
         choice = self._world.random
         await choice.choice(list(AILMENTS.values()))(self._world, node, EXILE_SECONDS + seconds, choice.random())
 
     async def distance(self, _node: SimNode, seconds: float) -> None:
-        """All nodes are far from each other, for so long that their leases grow."""
+        """Add latency between all nodes, for long enough that they lengthen their leases."""
         world, severity = self._world, self._world.random.random()
         await asyncio.gather(*(far(world, node, EXILE_SECONDS + seconds, severity) for node in self._nodes))
 
     async def full_core(self, _node: SimNode, seconds: float) -> None:
-        """All nodes find their cores full, and pace their turns. That lasts into the faults that follow."""
+        """Saturate every node's core, so that it paces its group commits. This lasts into the following faults."""
         for node in self._nodes:
             node.clock.fill_core(PAUSE_SECONDS[1] + 2 * seconds)
 
     async def workers(self, _node: SimNode, seconds: float) -> None:
-        """Bulk workers die, or cannot write their files."""
+        """Make bulk workers die or fail to write their files."""
         self._world.weather = Weather(worker_faults=self._world.random.uniform(0.01, 0.2))
         await asyncio.sleep(seconds)
         self._world.weather = Weather()
 
     async def broken_disk(self, node: SimNode, seconds: float) -> None:
-        """A disk is full or fails; the node goes on by itself when it is well."""
+        """Make a disk fail with ENOSPC or EIO. The node must recover automatically afterwards."""
         self._world.broken[node.id] = self._world.random.choice((errno.ENOSPC, errno.EIO))
         await asyncio.sleep(seconds)
         self._world.broken.pop(node.id, None)
 
     async def full_disk(self, node: SimNode, seconds: float) -> None:
-        """Another program fills a disk, at times with all that the node frees. The node goes on by itself later."""
+        """Fill a disk, sometimes including any space that the node frees. The node must recover automatically."""
         world, host, files = self._world, node.host, node.disk.files
         if host is None or node.id in world.failing.keys() | world.broken:
             return
@@ -225,7 +225,7 @@ class Faults:
             self.mistakes += [f"node {node.id}: a full disk ended a replica: {failure}" for failure in stopped]
 
     async def damage(self, node: SimNode, seconds: float) -> None:
-        """A disk loses some bytes of a replica whose shard is whole everywhere else; at times a start finds it."""
+        """Corrupt a replica whose shard is healthy everywhere else. Sometimes restart the node, which detects it."""
         whole = [shard for shard in self._whole_shards() if node.host is not None and node.host.find(shard)]
         if not whole:
             return
@@ -236,23 +236,23 @@ class Faults:
             await self.crash(node, seconds)
 
     def _whole_shards(self) -> list[ShardId]:
-        """The shards that have all their replicas, none of them damaged."""
+        """Return the shards that have all their replicas, none of them corrupt."""
         hosts = [node.host for node in self._nodes if node.host is not None]
         if len(hosts) < len(self._nodes) or self.clones.under_way or self._is_replacing:
             return []
         replicas = [replica for host in hosts for replica in host.replicas]
         flawed = {shard for host in hosts for shard in host.damaged()}
         flawed |= {replica.id for replica in replicas if not _is_whole(replica)}
-        counts = Counter(replica.id for replica in replicas)  # a member of a new shard may have no replica yet
+        counts = Counter(replica.id for replica in replicas)  # a member of a new shard may not have its replica yet
         return sorted(shard for shard, count in counts.items() if count >= FACTOR and shard not in flawed)
 
     async def clone(self, node: SimNode, seconds: float) -> None:
-        """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
+        """Start a copy of a node's disk elsewhere. Skipped if a replica is corrupt, because that could lose commits."""
         if self._is_all_sound() and not self._is_replacing and not self._key_goal:
             await self.clones.clone(node, seconds)
 
     async def rollback(self, node: SimNode, seconds: float) -> None:
-        """A node's disk goes back to a snapshot. It has the same conditions as a copy."""
+        """Roll a node's disk back to a snapshot. The preconditions are the same as for `clone`."""
         is_busy = self._is_replacing or self._key_goal or self.clones.under_way
         if self._is_all_sound() and node.key.required and not is_busy:
             self.clones.under_way = True
@@ -266,21 +266,21 @@ class Faults:
         return sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts)
 
     async def clock(self, node: SimNode, seconds: float) -> None:
-        """The time of day is wrong for a while, at one node or at several."""
+        """Offset the wall clock of one or several nodes for a while."""
         await self._clocks.jump(node, seconds)
 
     async def pause(self, node: SimNode, seconds: float) -> None:
-        """A node stands still."""
+        """Pause a node."""
         self._world.pause(node.id)
         await asyncio.sleep(seconds)
         self._world.resume(node.id)
 
     async def exile(self, node: SimNode, seconds: float) -> None:
-        """A node lives, but is silent for so long that it may be declared dead."""
+        """Pause or isolate a live node for long enough that it may be declared dead."""
         await self._world.random.choice((self.pause, self.partition_off))(node, EXILE_SECONDS + seconds)
 
     async def split(self, _node: SimNode, _seconds: float) -> None:
-        """A shard is split: no fault, but everything has to go on in the midst of others."""
+        """Split a shard. This is not a fault, but it must work while faults are active."""
         for node in self._nodes:
             splitting = None if node.controller is None else node.controller.splitting
             if splitting is None or len(splitting.shards) >= SHARDS_MAX:
@@ -292,20 +292,20 @@ class Faults:
                 at = bucket_boundary(bucket) if self._world.random.random() < AT_A_BUCKET else b""
                 sqlstate = await _failure_of(node.ask(SPLIT, (shard, at), COMMAND_SECONDS))
                 self.splits += not sqlstate
-                if sqlstate != "22023":  # a shard with one key, or a key of another
+                if sqlstate != "22023":  # the shard has one key, or the key is in another shard
                     return
 
     async def merge(self, _node: SimNode, _seconds: float) -> None:
-        """A shard becomes a part of the one before it: no fault either."""
+        """Merge two adjacent shards. This is not a fault either."""
         for node in self._nodes:
-            # The last shard has no neighbour, and neither has the meta shard after it.
+            # The last data shard has no following neighbour to merge with, and neither does the meta shard after it.
             if node.controller is not None and (shards := node.controller.splitting.shards[:-2]):
                 sqlstate = await _failure_of(node.ask(MERGE, self._world.random.choice(shards), COMMAND_SECONDS))
                 self.merges += not sqlstate
                 return
 
     async def move(self, _node: SimNode, seconds: float) -> None:
-        """A shard is led by another node for a while, or lives on other nodes from now on: no fault either."""
+        """Transfer a shard's leadership temporarily, or move one of its replicas. This is not a fault either."""
         choice = self._world.random
         for node in self._nodes:
             controller = node.controller
@@ -335,12 +335,12 @@ class Faults:
             return
 
     async def snapshot(self, node: SimNode, seconds: float) -> None:
-        """A node lags until it needs snapshots, and something befalls one of the two sides in the midst of one."""
-        if self._world.avoided:  # two that lag might leave no majority
+        """Make a node lag until it needs snapshots, then disrupt the sender or the receiver during a transfer."""
+        if self._world.avoided:  # two lagging nodes might leave no majority
             return
         others = [other for other in self._nodes if other is not node]
         cuts = self._cut_off(node)
-        self._world.avoided.add(node.id)  # or all clients would soon wait there, and no log would grow
+        self._world.avoided.add(node.id)  # otherwise all clients would soon block on it, and no log would grow
         await _until(lambda: not cuts <= self._world.cut or _left_behind(node, others), LAG_SECONDS_MAX)
         self._world.cut -= cuts
         self._world.avoided.discard(node.id)
@@ -353,13 +353,13 @@ class Faults:
             await befalls(self._world.random.choice([node, *senders]), seconds)
 
     async def restart(self, node: SimNode, seconds: float) -> None:
-        """A node is stopped as by SIGTERM, and started again."""
+        """Stop a node as SIGTERM would, and start it again."""
         await node.stop()
         await asyncio.sleep(seconds)
         self._up(node)
 
     async def reload(self, node: SimNode, _seconds: float) -> None:
-        """A node reads a changed configuration, and must take its value."""
+        """Change a node's configuration, and check that a reload applies it."""
         if node.running:
             wanted = node.config.sql.max_connections + 1
             node.config = replace(node.config, sql=replace(node.config.sql, max_connections=wanted))
@@ -368,7 +368,7 @@ class Faults:
                 self.mistakes.append(f"node {node.id} has not reloaded its configuration")
 
     async def replacement(self, old: SimNode, seconds: float) -> None:
-        """A new machine joins. If that leaves enough, an old one is told to leave, or is lost and decommissioned."""
+        """Add a machine. If enough nodes remain, an old one then leaves, or crashes and is decommissioned."""
         nodes, choice = self._nodes, self._world.random
         is_busy = self._is_replacing or self.clones.under_way or self._key_goal
         if is_busy or self._world.machines or old.node.config.cluster.observer:
@@ -394,7 +394,7 @@ class Faults:
         self._is_replacing = False
 
     async def rotation(self, _node: SimNode, seconds: float) -> None:
-        """The cluster key is replaced, unless that would lock out a copy of a disk, or a node that is to stop."""
+        """Rotate the cluster key, unless that would lock out a disk copy or a node that is being removed."""
         if not self.clones.under_way and not self._is_replacing:
             self._key_goal = self._key_goal or rotation_goal(self._world.key)
             await self._rotate_for(seconds)
@@ -412,7 +412,7 @@ class Faults:
             await asyncio.sleep(PAUSE_SECONDS[0])
 
     async def partition_off(self, node: SimNode, seconds: float) -> None:
-        """One node hears nobody and is not heard."""
+        """Isolate one node in both directions."""
         cuts = self._cut_off(node)
         await asyncio.sleep(seconds)
         self._world.cut -= cuts
@@ -454,20 +454,20 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "move": Faults.move,
     "snapshot": Faults.snapshot,
 }
-"""The faults by the names that --faults takes."""
+"""The faults, by the names that --faults accepts."""
 OPERATIONS = {
     "restart": Faults.restart,
     "reload": Faults.reload,
     "replace": Faults.replacement,
     "rotate-key": Faults.rotation,
 }
-"""An operator's changes of nodes. A run has them only if it names them."""
+"""Operator actions on nodes. They are injected only if named explicitly."""
 DISASTERS = {"rollback": Faults.rollback}
-"""Faults that break an assumption of Raft. A run has them only if it names them, and no seed of the search does."""
+"""Faults that violate an assumption of Raft. They are injected only if named explicitly, never by the search."""
 
 
 async def _failure_of(command: Awaitable[Any]) -> str:
-    """The SQLSTATE by which a command fails; empty if it succeeds."""
+    """Return the SQLSTATE with which a command fails, or "" if it succeeds."""
     try:
         await command
     except DatabaseError as error:
@@ -481,7 +481,7 @@ def _controls_without(node: SimNode, other: SimNode) -> bool:
 
 
 def _is_whole(replica: Replica) -> bool:
-    """Whether a replica works, and its group has all the voters that it is to have."""
+    """Whether a replica is healthy and its group has the full number of voters."""
     members = replica.group.members
     return _is_sound(replica) and len(members.voters) == FACTOR and not members.voters_outgoing
 
@@ -494,12 +494,12 @@ def _is_sound(replica: Replica) -> bool:
 async def _until(holds: Callable[[], bool], seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
-    while loop.time() < end and not holds():  # noqa: ASYNC110 - several nodes, looked at from outside
+    while loop.time() < end and not holds():  # noqa: ASYNC110 - polls several nodes from outside
         await asyncio.sleep(TICK_SECONDS)
 
 
 def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:
-    """Whether a leader's log begins after what a node has of its shard."""
+    """Whether a leader has truncated its log past the end of the node's log for that shard."""
     if node.host is None:
         return False
     leaders = [

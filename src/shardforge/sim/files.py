@@ -1,11 +1,12 @@
-"""A file system in memory that crashes, fills up, fails and loses bits, after Pebble's `vfs.MemFS`.
+"""Simulates an in-memory file system that can crash, fill up, fail and corrupt data, modelled on Pebble's `vfs.MemFS`.
 
-A crash keeps what was synced. Of the rest, the seed chooses for each file and folder on its own:
+A crash keeps everything that was synced. The seed decides how much unsynced state survives, independently for each file
+and directory:
 
-    a folder    its names as they were at some moment since its last sync
-    a file      its writes up to some moment since its last sync, and at times single sectors of the later ones
+    a directory    its entries as of some point since its last sync
+    a file         its writes up to some point since its last sync, and sometimes single sectors of later writes
 
-A sync that fails forgets its writes, as Linux does: reads still show them, and no later sync stores them.
+A failed sync discards its pending writes, as on Linux: reads still return them, but no later sync persists them.
 """
 
 from __future__ import annotations
@@ -23,15 +24,15 @@ from shardforge.storage.files import Measure, Status
 
 DISK_BYTES: Final = 1 << 30
 SECTOR_BYTES: Final = 64
-"""A sector is written whole or not at all. It is so small that one entry of a log can be torn."""
+"""A sector is written atomically. It is small enough that a single log entry can be torn."""
 LOSES_ALL: Final = 0.5
-"""The share of crashes that keep nothing but what was synced."""
+"""The fraction of crashes that lose all unsynced data."""
 
 Operation = Literal["grow", "overwrite", "sync", "create", "rename", "remove", "sync_folder"]
 type Fails = Callable[[Operation], int | None]
-"""It is asked before each change and each sync, and returns the errno of a failure."""
+"""A callback that runs before each modification and sync. It returns an errno to fail the operation."""
 type _Write = tuple[int, bytes | None]
-"""An offset, and the bytes from there on. None cuts the file there."""
+"""An offset and the bytes written there. None truncates the file at that offset."""
 
 
 @dataclass(slots=True, eq=False)
@@ -59,7 +60,7 @@ class _Folder:
     inode: int
     names: dict[str, _File | _Folder] = field(default_factory=dict)
     earlier: list[dict[str, _File | _Folder]] = field(default_factory=list)
-    """The names before each change since the last sync."""
+    """The entries before each change since the last sync."""
 
     def change(self, names: dict[str, _File | _Folder | None]) -> None:
         self.earlier.append(self.names)
@@ -72,14 +73,14 @@ class _Folder:
 
 
 class SimFiles:
-    """`storage.files.Files` of one disk, from one start of its machine to the next crash."""
+    """Implements `storage.files.Files` for one disk, from one start of its machine to the next crash."""
 
     def __init__(self, name: str, randomness: random.Random) -> None:
         self.name = name
         self.random = randomness
         self.fails: Fails = lambda _: None
         self.mount = Path("/")
-        """All paths begin with this one."""
+        """The prefix of all paths."""
         self._numbers = count(1)
         self._root = _Folder(0)
         self._open: dict[int, _File] = {}
@@ -89,7 +90,7 @@ class SimFiles:
     # ---- faults ----------------------------------------------------------------------------------
 
     def after_crash(self, name: str) -> SimFiles:
-        """Another disk with what a loss of power would leave of this one now."""
+        """Return a new file system with what would survive on this one if the power failed now."""
         found = SimFiles(name, self.random)
         found._numbers = self._numbers
         found._root = self._folder_left(self._root, loses_all=self.random.random() < LOSES_ALL)
@@ -119,27 +120,27 @@ class SimFiles:
         return data
 
     def fill(self, free: int | None) -> None:
-        """Let another program take all of the disk but `free` bytes. None gives it back."""
+        """Simulate another program filling all but `free` bytes of the disk. None frees the space again."""
         self._capacity = DISK_BYTES if free is None else self._used + free
 
     def flip(self, path: Path, offset: int) -> None:
-        """Damage a byte that is durable."""
+        """Flip one bit of a durable byte."""
         file = self._file(path)
         file.data[offset] = file.synced[offset] = file.synced[offset] ^ 1 << self.random.randrange(8)
 
     def write_back(self, path: Path) -> None:
-        """Store a file's bytes without a sync, as the kernel does after some seconds."""
+        """Persist a file's data without a sync, as the kernel's writeback does after a few seconds."""
         self._file(path).store()
 
     def check(self, operation: Operation) -> None:
-        """Raise OSError if the disk fails now."""
+        """Raise OSError if the operation should fail now."""
         if code := self.fails(operation):
             raise _error(code)
 
     # ---- descriptors -----------------------------------------------------------------------------
 
     def open(self, path: Path, *, create: bool = False) -> int:
-        """A descriptor. No number is given twice."""
+        """Open a file and return a descriptor. Descriptors are never reused."""
         descriptor = next(self._numbers)
         if create:
             self._add(path, _File(descriptor))
@@ -147,7 +148,7 @@ class SimFiles:
         return descriptor
 
     def lock(self, path: Path) -> int:
-        """A descriptor that holds the file's lock."""
+        """Return a descriptor that holds the file's lock."""
         if self.exists(path) and self._file(path).locked_by in self._open:
             raise _error(errno.EWOULDBLOCK, path)
         descriptor = self.open(path, create=not self.exists(path))
@@ -155,7 +156,7 @@ class SimFiles:
         return descriptor
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
-        """Write at an offset. A write that fails has written a part."""
+        """Write at an offset. A failed write may be partially applied."""
         file = self._opened(descriptor)
         self._allocate(file, offset + len(data))
         if code := self.fails("grow" if offset + len(data) > file.written_to else "overwrite"):
@@ -167,14 +168,14 @@ class SimFiles:
         file.written_to = max(file.written_to, offset + len(data))
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
-        """Allocate room. Only its first zeros can be read, so that a large reserve costs no memory."""
+        """Preallocate space. Only its first zeros are readable, so that a large reservation uses no memory."""
         self.check("grow")
         file = self._opened(descriptor)
         self._allocate(file, offset + size)
         file.change(offset + min(size, 64 * SECTOR_BYTES), b"")
 
     def truncate(self, descriptor: int, size: int) -> None:
-        """Cut a file."""
+        """Truncate a file."""
         self.check("overwrite")
         file = self._opened(descriptor)
         file.change(size, None)
@@ -214,17 +215,17 @@ class SimFiles:
         return bytes(self._file(path).data[offset : None if size is None else offset + size])
 
     def make_folder(self, path: Path) -> None:
-        """Make a folder and those above it."""
+        """Create a directory and its parents."""
         if not self.exists(path):
             self.make_folder(path.parent)
             self._add(path, _Folder(next(self._numbers)))
 
     def link(self, source: Path, target: Path) -> None:
-        """Give a file a second name."""
+        """Create a hard link."""
         self._add(target, self._file(source))
 
     def rename(self, source: Path, target: Path) -> None:
-        """Move a file or folder. Only within one folder does a crash leave exactly one of the two names."""
+        """Rename a file or directory. The rename is crash-atomic only within one directory."""
         node, replaced = self._node(source), self._find(target)
         here, there = self._folder(source.parent), self._folder(target.parent)
         if isinstance(replaced, _Folder) and replaced.names:
@@ -239,7 +240,7 @@ class SimFiles:
             self._count_used()
 
     def remove(self, path: Path) -> None:
-        """Remove a file, or a folder with its entries, one by one."""
+        """Remove a file, or a directory and its entries one at a time."""
         if isinstance(self._node(path), _Folder):
             for entry in self.entries(path):
                 self.remove(entry)
@@ -250,39 +251,39 @@ class SimFiles:
     discard = remove_folder = remove
 
     def sync_folder(self, path: Path) -> None:
-        """Make the names in a folder durable."""
+        """Make a directory's entries durable."""
         self.check("sync_folder")
         self._folder(path).earlier.clear()
 
     def exists(self, path: Path) -> bool:
-        """Whether the name is taken."""
+        """Whether the path exists."""
         return self._find(path) is not None
 
     def entries(self, folder: Path) -> list[Path]:
-        """The entries of a folder, by name."""
+        """Return the entries of a directory, sorted by name."""
         return [folder / name for name in sorted(self._folder(folder).names)]
 
     def status(self, path: Path) -> Status:
-        """Describe a file or folder. The order of creation stands for the time."""
+        """Return the status of a file or directory. The creation order serves as the timestamp."""
         node = self._node(path)
         if isinstance(node, _Folder):
             return Status(True, 0, 0, node.inode)
         return Status(False, len(node.data), node.allocated, node.inode)
 
     def inode(self, path: Path) -> int:
-        """A number that stays with a file or folder through renames, crashes and copies."""
+        """Return a number that identifies a file or directory across renames, crashes and copies."""
         return self._node(path).inode
 
     def inodes(self) -> set[int]:
-        """The numbers of all files and folders."""
+        """Return the inode numbers of all files and directories."""
         return {node.inode for node in self._root.walk()}
 
     def identity(self, path: Path) -> str:
-        """The disk's name, and the file's number."""
+        """Return the disk's name and the file's inode number."""
         return f"{self.name}/{self.inode(path)}"
 
     def measure(self, path: Path) -> Measure:
-        """The disk's space."""
+        """Return the disk's free and total space."""
         return Measure(max(0, self._capacity - self._used), DISK_BYTES)
 
     def _add(self, path: Path, node: _File | _Folder) -> None:

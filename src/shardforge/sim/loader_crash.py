@@ -1,4 +1,4 @@
-"""Kills a process around the commit of its load. Other crashes seldom meet those few milliseconds."""
+"""Kills a process while it commits a bulk load. Random crashes rarely hit those few milliseconds."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ AT_THIS_MESSAGE = 0.5
 
 
 async def crash_loader(world: World, nodes: Sequence[SimNode], seconds: float) -> None:
-    """Kill the next process that commits files. Its exit is reported at once, as by a machine of several processes."""
+    """Kill the next process that commits files. Its exit is reported at once, as on a multi-process machine."""
     loaders: set[NodeId] = set()
     victim: asyncio.Future[NodeId] = asyncio.get_running_loop().create_future()
 
@@ -49,5 +49,5 @@ async def crash_loader(world: World, nodes: Sequence[SimNode], seconds: float) -
 
 
 async def _report(witness: SimNode, incarnation: int) -> None:
-    with suppress(DatabaseError):  # the controller finds it out later
+    with suppress(DatabaseError):  # the controller detects the exit later
         await witness.services.oracle.report_exit(incarnation)

@@ -1,7 +1,7 @@
-"""An event loop in virtual time: nothing waits, and the same program runs the same way every time.
+"""Implements a deterministic event loop that runs in virtual time and never sleeps.
 
-Time stands still while anything can run, and jumps to the next timer when nothing can. Tasks hash by the order of their
-creation, so that sets of them are walked alike under every PYTHONHASHSEED.
+Time does not advance while any callback is ready, and jumps to the next timer otherwise. Tasks hash by creation order,
+so that sets of tasks iterate in the same order under every PYTHONHASHSEED.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class SimTask(asyncio.Task[Any]):
 
 
 class _Handle:
-    """A callback that is due, or has a time. asyncio's own handles would take a fifth of a simulation's time."""
+    """A ready or scheduled callback. asyncio's own handles would take a fifth of a simulation's run time."""
 
     __slots__ = ("arguments", "callback", "context")
 
@@ -39,16 +39,16 @@ class _Handle:
         self.context = copy_context() if context is None else context
 
     def cancel(self) -> None:
-        """It is not to be called."""
+        """Cancel the callback."""
         self.callback, self.arguments = None, ()
 
 
 class DeadlockError(Exception):
-    """The simulated program waits for something that can never come."""
+    """The simulated program is waiting for something that can never happen."""
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """Virtual time, in seconds from 0. Timers of the same moment fire in the order in which they were set."""
+    """An event loop in virtual time, in seconds from 0. Timers with equal deadlines fire in the order they were set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -68,7 +68,7 @@ class SimLoop(asyncio.BaseEventLoop):
         return self._now
 
     def call_soon(self, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None) -> Any:
-        """Call it in the next iteration."""
+        """Schedule the callback for the next iteration."""
         handle = _Handle(callback, arguments, context)
         self._due.append(handle)
         return handle
@@ -78,13 +78,13 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_later(
         self, delay: float, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None
     ) -> Any:
-        """Call it after the delay, in virtual seconds."""
+        """Schedule the callback after a delay in virtual seconds."""
         return self.call_at(self._now + delay, callback, *arguments, context=context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None
     ) -> Any:
-        """Call it at a virtual time."""
+        """Schedule the callback at a virtual time."""
         handle = _Handle(callback, arguments, context)
         heappush(self._timers, (when, next(self._numbers), handle))
         return handle
@@ -95,7 +95,7 @@ class SimLoop(asyncio.BaseEventLoop):
             while timers and timers[0][2].callback is None:
                 heappop(timers)
             if not timers:
-                raise DeadlockError("nothing is left to run, and nothing is waited for")
+                raise DeadlockError("no callback is ready and no timer is pending")
             self._now = max(self._now, timers[0][0])
         while timers and timers[0][0] <= self._now:
             due.append(heappop(timers)[2])

@@ -1,4 +1,7 @@
-"""Simulated machines with several processes: their shared memory, and mirrors of engines that are in memory."""
+"""Simulates machines that run several processes, with shared memory and mirrors of in-memory engines.
+
+A mirror is a read-only view of a replica that belongs to another process on the same machine.
+"""
 
 from __future__ import annotations
 
@@ -18,28 +21,28 @@ from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.memory import MemoryEngine, MemorySnapshot, MemoryWalk
 
 PAGE_BYTES: Final = BOARDS * 4096
-"""So little that the ring overtakes a reader that pauses."""
+"""Small enough that the ring buffer wraps around while a reader is paused."""
 MIRRORS_BYTES: Final = 1 << 30
 
 
 def first_process(node: int, machines: int) -> NodeId:
-    """The first process of a node's machine. The first processes have the lowest ids."""
+    """Return the first process on a node's machine. First processes have the lowest ids."""
     return NodeId((node - 1) % machines + 1)
 
 
 class SimMachine:
-    """What outlives the processes of a machine."""
+    """The state of a machine that outlives its processes."""
 
     def __init__(self, processes: int, clock_rate: float) -> None:
         self.clock_rate = clock_rate
         self.hosts: dict[NodeId, Host] = {}
-        """The last host of each process. One that has crashed has left its files."""
+        """The most recent host of each process. A crashed process's files remain readable."""
         self.reads = 0
-        """How often its mirrors' engines were read."""
+        """The number of reads through this machine's mirrors."""
         self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
 
     def mirroring(self, place: int, name: int, disk: SimDisk, host: Host) -> Mirroring:
-        """Let a process that starts take its page over. It opens a mirror at its second read of a shard."""
+        """Attach a starting process to its shared memory page. It opens a mirror on its second read of a shard."""
         self.hosts[host.node] = host
         machine = Machine(host.node, MachineMemory(self._pages, place), name)
         opener = disk.open_mirror if isinstance(disk, SimRocksDisk) else self._open
@@ -47,7 +50,7 @@ class SimMachine:
 
     @contextmanager
     def crashing(self, place: int) -> Iterator[None]:
-        """A process that is killed leaves its page as it is, whatever the simulator does in order to stop it."""
+        """Preserve a killed process's page, undoing any changes that the simulator's teardown makes to it."""
         page = bytes(self._pages[place])
         yield
         self._pages[place][:] = page
@@ -60,7 +63,7 @@ class SimMachine:
 
 
 class MemoryMirror:
-    """A `MirrorEngine`. It sees a write only after a catch-up, and only while its engine shows its writes."""
+    """A `MirrorEngine`. It sees a write only after a catch-up, and only while its engine exposes its writes."""
 
     def __init__(self, primary: Engine, machine: SimMachine) -> None:
         assert isinstance(primary, MemoryEngine)
@@ -78,7 +81,7 @@ class MemoryMirror:
         return self._primary.snapshot()
 
     def catch_up(self) -> bool:
-        """Take the engine's present state."""
+        """Catch up to the engine's current state."""
         state = self._snapshot()
         if self._primary.is_showing:
             self._state = state
@@ -94,7 +97,7 @@ class MemoryMirror:
         return self._state.first(start, end)
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """The pairs of the span in key order, or against it."""
+        """The pairs of the span in ascending or descending key order."""
         return self._state.scan(start, end, reverse=reverse)
 
     first_stub = first
@@ -105,16 +108,16 @@ class MemoryMirror:
         return (key for key, _ in self.scan(start, end))
 
     def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
-        """A walk over the state of the last catch-up."""
+        """Return an iterator over the state as of the last catch-up."""
         self._machine.reads += 1
         return _MirrorWalk(self._state, lambda: self._state)
 
     def memory(self) -> int:
-        """It has no memory of its own."""
+        """Return 0, because the mirror uses no memory of its own."""
         return 0
 
     def close(self) -> None:
-        """Its snapshot ends when the last scan has let go of it."""
+        """Do nothing. The snapshot is freed when the last scan releases it."""
 
 
 class _MirrorWalk(MemoryWalk):
@@ -126,4 +129,4 @@ class _MirrorWalk(MemoryWalk):
         return self._state is self._present()
 
     def close(self) -> None:
-        """The state belongs to the mirror."""
+        """Do nothing, because the mirror owns the snapshot."""

@@ -1,4 +1,9 @@
-"""`ports.Network` between simulated nodes: frames are lost, doubled, delayed and overtaken, calls are lost or late."""
+"""Implements `ports.Network` for simulated nodes.
+
+Frames can be lost, duplicated, delayed and reordered, and calls can be lost or late. A *frame* is one message between
+two processes, which carries calls, responses and Raft messages together. A *parcel* is one of those items, which a
+scripted test scenario can observe or intercept.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +26,18 @@ from shardforge.shard.transport import wire
 from shardforge.sim.world import World
 
 RAFT = "raft"
-"""The Raft messages of a frame count as one parcel of this method."""
+"""The method name of the parcel that holds all Raft messages of a frame."""
 SILENCE_SECONDS = 5.0
-"""TCP gives up a connection across a cut after so long."""
+"""The time after which TCP gives up on a connection across a cut link."""
 BREAK_SECONDS_MAX = 1.0
-"""Bad weather loses a call by breaking its connection, which the caller notices within so long."""
+"""A lossy network loses a call by breaking its connection. The caller notices within this time."""
 LATE_SECONDS_MAX = (0.02, 0.2, 5.0)
 
 log = logging.getLogger("shardforge.sim")
 
 
 class Parcel(NamedTuple):
-    """A frame's Raft messages, a call or an answer on its way. An answer has the first four fields of its call."""
+    """A call, a response or a frame's Raft messages in flight. A response has the first four fields of its call."""
 
     sender: NodeId
     to: NodeId
@@ -41,15 +46,15 @@ class Parcel(NamedTuple):
     is_answer: bool
     deliver: Callable[[], None]
     time_out: Callable[[], None]
-    """Tells the caller that no answer has come."""
+    """Reports a timeout to the caller."""
     answer: bytes | None = None
-    """The bytes of an answer that is no error."""
+    """The body of a successful response."""
     framed: bool = False
-    """Whether a call or an answer is an item of a frame."""
+    """Whether the call or response is carried in a frame."""
 
     @property
     def call(self) -> messages.Call[messages.Answer] | None:
-        """The call to a shard's leader, if it is one."""
+        """The decoded call to a shard's leader, or None for other methods."""
         return wire.decode(self.body, wire.CALLS)[-1] if self.method == wire.METHOD else None
 
 
@@ -60,15 +65,15 @@ class _Call(NamedTuple):
     body: bytes
     answer: asyncio.Future[bytes]
     standing: TrustLevel | None = None
-    """What the asker has proved, if it calls by address."""
+    """The caller's authentication level, if it calls by address."""
 
     @property
     def by_address(self) -> bool:
-        """Whether it is for whichever process is at an address, so that no claims are compared."""
+        """Whether the call is for whichever process is at an address, so identity claims are not compared."""
         return self.standing is not None
 
     def settle(self, outcome: bytes | BaseException) -> None:
-        """Give the caller the outcome, unless it has given up."""
+        """Deliver the outcome to the caller, unless it has already given up."""
         if self.answer.done():
             return
         if isinstance(outcome, bytes):
@@ -77,16 +82,16 @@ class _Call(NamedTuple):
             self.answer.set_exception(outcome)
 
     def time_out(self) -> None:
-        """Tell the caller that no answer has come."""
+        """Report a timeout to the caller."""
         self.asker._when_awake(partial(self.settle, NetworkError(f"node {self.to} does not answer", "08006")))
 
     def parcel(self, deliver: Callable[[], None], *, is_answer: bool) -> Parcel:
-        """The call, or its answer, as a scene sees it."""
+        """Return the call, or its response, as a parcel that a test scenario can intercept."""
         return Parcel(self.asker.node, self.to, self.method, self.body, is_answer, deliver, self.time_out)
 
 
 class SimNetwork(Endpoint):
-    """The network as one process sees it. It has no handshake, but compares the keys that one would prove."""
+    """One process's view of the network. There is no real handshake, but the cluster keys are compared as in one."""
 
     def __init__(self, world: World, address: str, run: str = "", on_key: Callable[[], None] = lambda: None) -> None:
         super().__init__(NodeId(0), "", run)
@@ -97,9 +102,9 @@ class SimNetwork(Endpoint):
         self._known: dict[NodeId, str] = {}
         self._sent = 0
         self._asked: dict[tuple[NodeId, int], bytes] = {}
-        """The calls that have come in frames, for the parcels of their answers."""
+        """The calls received in frames, kept to build the parcels for their responses."""
         self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
-        """Answers to others that have yet to come, in the order of their calls."""
+        """The pending responses to other nodes, in the order of their calls."""
         self._calls = 0
         self._answers: Counter[NodeId] = Counter()
         self._waiting: list[Callable[[], None]] = []
@@ -107,22 +112,22 @@ class SimNetwork(Endpoint):
         world.networks[address] = self
 
     def use_key(self, key: ClusterKey) -> None:
-        """The node has stored a key."""
+        """Start using a cluster key that the node has stored."""
         if self.cluster_id and key.secret and replaces(key, self._world.key):
             self._world.key = key
         super().use_key(key)
         self._on_key()
 
     def traffic(self) -> Traffic:
-        """The frames that were sent."""
+        """Return the number of frames sent."""
         return Traffic(self._sent)
 
     async def close(self) -> None:
-        """The node stops."""
+        """Disconnect the node as it stops."""
         self.unplug()
 
     def unplug(self) -> None:
-        """The node is gone: nothing reaches it, and it says nothing more. Who waits for its answers loses them."""
+        """Disconnect the node, so that it sends and receives nothing more. Its pending responses are lost."""
         if not self._closed:
             self._closed = True
             del self._world.networks[self._address]
@@ -142,21 +147,24 @@ class SimNetwork(Endpoint):
         return list(self._known)
 
     def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
-        """Speak to a node from now on."""
+        """Record a node's address."""
         if not (unless_connected and self.is_clear(node)):
             self._known[node] = address
 
     def forget(self, node: NodeId) -> None:
-        """Speak to it no more."""
+        """Forget a node's address."""
         self._known.pop(node, None)
 
     def _process_of(self, node: NodeId) -> SimNetwork | None:
-        """The process that this one reaches as a node, if it runs."""
+        """Return the running process that this one reaches under a node id, or None."""
         other = self._world.networks.get(self._known.get(node, ""))
         return other if other is not None and other.node == node else None
 
     def _speaks_with(self, other: SimNetwork) -> bool:
-        """Whether the handshake of two members would succeed. Each learns the other's claim by it."""
+        """Whether a handshake between the two members would succeed.
+
+        As a side effect, each learns the other's claim.
+        """
         mine, theirs = self.claims, other.claims
         if not (mine.holds and theirs.holds and self.node and other.node) or self._is_apart(other):
             return False
@@ -165,7 +173,7 @@ class SimNetwork(Endpoint):
         return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
 
     def _accepts(self, other: SimNetwork) -> bool:
-        """Whether the other's secret is right. A member that has none yet passes, and `sim.run` judges that."""
+        """Whether the other's secret is accepted. A member without one passes, and `sim.run` checks that case."""
         mine, theirs = self._key, other._key.secret
         return theirs in (mine.secret, mine.other) or not (mine.secret and theirs)
 
@@ -174,11 +182,11 @@ class SimNetwork(Endpoint):
         return bool(apart) and other is not None and frozenset((self._address, other._address)) in apart
 
     def progress(self, node: NodeId) -> int:
-        """The answers that have come from a node."""
+        """Return the number of responses received from a node."""
         return self._answers[node]
 
     def is_clear(self, node: NodeId) -> bool:
-        """Whether each side can have a connection to the other. A cut is silent, so it does not show here."""
+        """Whether each side can connect to the other. A cut link fails silently, so it is not detected here."""
         other, ways = self._process_of(node), ((self.node, node), (node, self.node))
         known = other is not None and other._process_of(self.node) is self and self._speaks_with(other)
         return known and self._world.blocked.isdisjoint(ways)
@@ -194,7 +202,7 @@ class SimNetwork(Endpoint):
     # ---- frames ----------------------------------------------------------------------------------
 
     def send(self, node: NodeId, frame: bytes) -> None:
-        """Send a frame, once or twice, without the items that a scene takes out of it."""
+        """Send a frame, possibly twice, without the items that a test scenario intercepts."""
         world, loop = self._world, asyncio.get_running_loop()
         if self._closed or node not in self._known:
             return
@@ -231,7 +239,7 @@ class SimNetwork(Endpoint):
         return Parcel(node, self.node, wire.METHOD, self._asked[node, number], True, deliver, time_out, data, True)
 
     def _time_out(self, caller: NodeId, called: NodeId, number: int) -> None:
-        """Let a caller take one call of a frame for lost."""
+        """Make a caller treat one call in a frame as lost."""
         if (network := self if caller == self.node else self._process_of(caller)) is not None:
             network._when_awake(partial(network._receive, called, wire.Frame(0, answers=[(number, None)])))
 
@@ -246,7 +254,7 @@ class SimNetwork(Endpoint):
             asyncio.get_running_loop().call_later(late_seconds + transit, parcel.deliver)
 
     def _lateness(self) -> float:
-        """By how many seconds a message outlives its connection; mostly 0."""
+        """Return the extra delay of a message that arrives after its connection has broken. Usually 0."""
         chance, share = self._world.random, self._world.weather.late
         return chance.uniform(0, chance.choice(LATE_SECONDS_MAX)) if share and chance.random() < share else 0.0
 
@@ -259,20 +267,21 @@ class SimNetwork(Endpoint):
             self._break_after(self._noticed_after(silent=silent), node)
 
     def _break_after(self, seconds: float, node: NodeId) -> None:
-        """Both ends learn that the connection to a node has ended."""
+        """Notify both ends, after a delay, that the connection to a node has broken."""
         asyncio.get_running_loop().call_later(seconds, self._broken, node)
         if (other := self._process_of(node)) is not None:
             asyncio.get_running_loop().call_later(seconds, other._broken, self.node)
 
     def _noticed_after(self, *, silent: bool) -> float:
-        """The seconds after which TCP would tell of a loss."""
+        """Return the delay after which TCP would report the loss."""
         world = self._world
         if silent:
             return SILENCE_SECONDS
         return world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
 
     def _receive_from(self, sender: SimNetwork, frame: wire.Frame[Any, Any]) -> None:
-        if self.claims.admit(sender.node, sender.claims.own):  # it may have been superseded while this node stood still
+        # The sender may have been superseded while this node was paused.
+        if self.claims.admit(sender.node, sender.claims.own):
             self._receive(sender.node, frame)
 
     def _receive(self, sender: NodeId, frame: wire.Frame[Any, Any]) -> None:
@@ -284,7 +293,7 @@ class SimNetwork(Endpoint):
         self.take_frame(sender, data)
 
     def _reaches(self, to: SimNetwork, *, by_address: bool = False) -> bool:
-        """Whether something that we sent comes through to another process."""
+        """Whether a message from this process reaches another process."""
         if to._closed or not self._world.arrives(self.node, to.node):
             return False
         if not by_address and self._is_foreign(to) and not self._is_apart(to):
@@ -302,7 +311,7 @@ class SimNetwork(Endpoint):
             work()
 
     def wake(self) -> None:
-        """Take what came while the node stood still; other work of it may come before."""
+        """Deliver the messages that arrived during a pause. The node's other work may run first."""
         waiting, self._waiting = self._waiting, []
         asyncio.get_running_loop().call_later(self._world.delay(), self._take_all, waiting)
 
@@ -314,11 +323,11 @@ class SimNetwork(Endpoint):
     # ---- calls -----------------------------------------------------------------------------------
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """Send it as any other frame."""
+        """Send a reply frame like any other frame."""
         self.send(node, frame)
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
-        """Ask another node; what it answers, or a DatabaseError."""
+        """Call another node. The future resolves to its response or to a DatabaseError."""
         if self._closed or node not in self._known:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
         call = _Call(self, node, method, body, asyncio.get_running_loop().create_future())
@@ -343,7 +352,7 @@ class SimNetwork(Endpoint):
         return call.answer
 
     def _ask(self, call: _Call, to: SimNetwork | None) -> None:
-        """A call may outlive its caller, but its connection ends with the process that was called."""
+        """Deliver a call. It can outlive its caller, but fails if the process that was called has exited."""
         blocked = (self.node, call.to) in self._world.blocked
         if to is not None and self._reaches(to, by_address=call.by_address) and not blocked:
             to._when_awake(partial(to._answer, call))
@@ -351,7 +360,7 @@ class SimNetwork(Endpoint):
             self._miss(call, self.node, call.to, apart=self._is_apart(to))
 
     def _miss(self, call: _Call, sender: NodeId, to: NodeId, *, apart: bool = False) -> None:
-        """A call or its answer is lost, and the caller learns of it as soon as TCP would."""
+        """Lose a call or its response, and notify the caller when TCP would."""
         world = self._world
         silent = apart or (sender, to) in world.cut or (call.asker.node, call.to) in world.blocked
         asyncio.get_running_loop().call_later(self._noticed_after(silent=silent), call.time_out)
@@ -367,7 +376,7 @@ class SimNetwork(Endpoint):
     def _answer(self, call: _Call) -> None:
         try:
             answer = self._handle(call)
-        except Exception as error:  # noqa: BLE001  # whatever it is, the caller is told
+        except Exception as error:  # noqa: BLE001  # any error is returned to the caller
             self._tell(call, error)
             return
         if isinstance(answer, bytes):

@@ -1,4 +1,4 @@
-"""The options of one simulation, and how a seed chooses them for the search."""
+"""Defines the options of a simulation, and derives them from a seed for the search."""
 
 from __future__ import annotations
 
@@ -10,48 +10,48 @@ from shardforge.sim.faults import KINDS, OPERATIONS
 from shardforge.sim.workloads.basic import ALL_WORKLOADS, clash
 
 SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 4, (4, 1, 0), (4, 1, 1), (5, 1, 0), *[(6, 2, 0)] * 2)
-"""Nodes, processes on each machine, and observers."""
+"""Cluster shapes as (nodes, processes per machine, observers)."""
 BULK = ("imports", "imports", "loads", "rewrites", "shipments")
 BACKUPS = ("backup", "scheduled", "", "standby", "recovery", "standby", "scheduled")
-"""Seeds take these in turn, so that a short search has them all."""
+"""Seeds cycle through these, so that a short search covers them all."""
 SMALL_TOGETHER = ("backup,txn.feeds", "sql.bulk,sql.copy,sql.ddl", "storage")
-"""Some code lies behind several limits of its package, which a seed alone seldom shrinks together."""
+"""Packages whose limits are shrunk together. Some code needs several small limits, which a seed rarely picks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Everything that decides a run besides its seed and the process's limits."""
+    """Everything that determines a run, apart from its seed and the process's limits."""
 
     minutes: float = 0.5
-    """The virtual time with faults."""
+    """The duration of fault injection, in virtual time."""
     workload: str = "register"
-    """Workloads that run at once have a `+` between them."""
+    """The workload's name. Concurrent workloads are joined with `+`."""
     faults: Sequence[str] = tuple(KINDS)
     nodes: int = 3
     observers: int = 0
-    """This many of the nodes never vote."""
+    """The number of nodes that never vote."""
     processes: int = 1
-    """This many of the nodes share each machine, and read each other's replicas."""
+    """The number of nodes per machine. They read each other's replicas."""
     asynchronous: bool = False
     streaming: bool = False
-    """Writes are intents long before their commit."""
+    """Transactions write intents long before they commit."""
     analyzing: bool = False
-    """Statistics are renewed in the background."""
+    """Statistics are refreshed in the background."""
     rocksdb: bool = False
-    """The nodes have real RocksDB and a columnar copy in temporary folders. Their threads make the run inexact."""
+    """Use real RocksDB and a columnar copy in temporary directories. Their threads make the run nondeterministic."""
     lagging: bool = False
-    """Most clients use one node, whose replicas are always a little behind."""
+    """Most clients use one node, whose replicas always lag slightly."""
     bulk_work: str = "auto"
     alarm: bool = False
-    """Statements also switch wherever a server's alarm may stop them."""
+    """Statements are also preempted at any point where a server's alarm could interrupt them."""
     patience: int = 1
-    """Clients and judges wait this many times as long, because small limits take many more steps."""
+    """A multiplier for the timeouts of clients and checks, because small limits need many more steps."""
     upgrading: bool = False
-    """The nodes begin with the previous release, and are upgraded amid the faults."""
+    """The nodes start on the previous release, and are upgraded while faults are injected."""
     cutting: bool = False
-    """In place of the faults single links are cut, and the cluster has to make progress meanwhile."""
+    """Cut individual links instead of injecting faults, and require the cluster to make progress meanwhile."""
     sickening: bool = False
-    """The same with nodes that are sick."""
+    """Like `cutting`, but degrade nodes with gray failures."""
 
     def __str__(self) -> str:
         shown = {one.name: value for one in fields(self) if (value := getattr(self, one.name)) != one.default}
@@ -60,9 +60,9 @@ class Options:
 
 
 def chosen_options(seed: int) -> Options:
-    """A whole run. It has only some kinds of faults, so that these strike often, and do not hide each other."""
+    """Choose a run's options. It uses only some kinds of fault, so that each occurs often and none masks another."""
     random = Random(f"options {seed}")
-    names = [random.choice(BULK), "operator"]  # the last judge checks what the others have restored
+    names = [random.choice(BULK), "operator"]  # the operator's check runs last, and covers what the others restored
     for name in (BACKUPS[seed % len(BACKUPS)], *random.sample([*ALL_WORKLOADS, *BULK], random.randint(0, 2))):
         if name and not clash([*names, name]):
             names.insert(-1, name)
@@ -71,11 +71,12 @@ def chosen_options(seed: int) -> Options:
     if "shipments" in names and "loader" not in faults:
         faults.append("loader")
     alarm = random.random() < 0.15
-    minutes = random.choice((0.3, 0.4) if "scheduled" in names else (0.1, 0.15, 0.2))  # a schedule has long intervals
+    # Backup schedules have long intervals.
+    minutes = random.choice((0.3, 0.4) if "scheduled" in names else (0.1, 0.15, 0.2))
     return Options(
         minutes=0.1 if alarm else minutes,  # counting calls makes a run three times as slow
         workload="+".join(names),
-        faults=faults if nodes > 1 else [*faults, "bit-rot"],  # only a lone node salvages its files
+        faults=faults if nodes > 1 else [*faults, "bit-rot"],  # only a single-node cluster salvages its files
         nodes=nodes,
         processes=processes,
         observers=observers,
@@ -90,6 +91,6 @@ def chosen_options(seed: int) -> Options:
 
 
 def chosen_limits(seed: int) -> str:
-    """The run's choice of limits, as `shardforge.limits` reads it."""
+    """Choose the run's limits, in the format that `shardforge.limits` parses."""
     random = Random(f"limits {seed}")
     return ",".join([str(seed), *(packages for packages in SMALL_TOGETHER if random.random() < 0.5)])

@@ -1,11 +1,11 @@
-"""The check of stale reads against the part of a history of transactions that was kept. Pure.
+"""Checks stale reads against the surviving part of a transaction history. Pure.
 
-The transactions follow one another: each appends its name to one list, under its lock. A reader sees the list, and so
-how far the state is that it reads, and in which history.
+The transactions are serial: each appends its name to one list while holding the list's lock. The list that a reader
+sees therefore shows how recent its state is, and which history it belongs to.
 
-With asynchronous replication a commit that was acknowledged may be lost, but only one that nobody has seen: what is
-read, at any age, a majority has. So every name that was read stays where it is, and a reader whose age is bounded
-need not have seen what is lost, though the list has grown as long again since.
+With asynchronous replication, an acknowledged commit can be lost, but only if no reader has seen it: any state that is
+read, however stale, is on a majority. So every name that was read must keep its position. A reader with bounded
+staleness need not have seen lost commits, even if the list has since grown back to the same length.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 
 class Move(NamedTuple):
-    """An acknowledged transaction, how long the list was with it, and when that was known."""
+    """An acknowledged transaction, the length of the list after it, and the time of its acknowledgement."""
 
     name: int
     number: int
@@ -25,18 +25,18 @@ class Move(NamedTuple):
 
 
 class Look(NamedTuple):
-    """The list that somebody read; it is empty in a state before the first transaction."""
+    """The list that one read returned. It is empty in a state before the first transaction."""
 
     names: Sequence[int]
     began: float
     age_max: float | None
-    """How old the state may have been when the reading began; None: as old as it likes."""
+    """The maximum staleness allowed when the read began, or None for no limit."""
 
 
 def wrong_pasts(
     acknowledged: Iterable[Move], looks: Iterable[Look], kept: Sequence[int], *, may_lose: bool
 ) -> list[str]:
-    """The anomalies among acknowledged writes and reads. `kept` is the list at the end."""
+    """Return the anomalies among acknowledged writes and reads. `kept` is the final list."""
     moves = sorted(acknowledged, key=lambda move: move.at)
     lost = [move for move in moves if list(kept[move.number - 1 : move.number]) != [move.name]]
     wrong = [f"{move} was acknowledged, and is lost" for move in lost if not may_lose]

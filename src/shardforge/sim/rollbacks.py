@@ -1,7 +1,7 @@
-"""The fault `rollback`: a node's disk goes back to a snapshot, at the node's own address (docs/internals/rollbacks.md).
+"""Implements the `rollback` fault, which reverts a node's disk to a snapshot (docs/internals/rollbacks.md).
 
-The other members have all seen the disk's later history, so the cluster has to go on without a loss or a quarantine.
-`tests/sim/identity/rollback_search.py` plays the cases in which it may have to stop.
+The node keeps its address. All other members have seen the disk's later history, so the cluster must continue without
+data loss or quarantine. `tests/sim/identity/rollback_search.py` covers the cases in which it may have to stop.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from shardforge.storage.layout import LOCK_FILE
 
 NOTICE_SECONDS: Final = 5.0
 PROGRESS_SECONDS: Final = 60.0
-"""Other faults go on meanwhile, and floors need an answer of every voter."""
+"""The liveness timeout. Other faults continue, and establishing floors needs a response from every voter."""
 
 
 def restore(node: SimNode, snapshot: SimDisk, *, by_file: bool) -> None:
-    """Give a node that is down an earlier state of its disk. A copy `by_file` has other inodes."""
+    """Restore an earlier disk state on a stopped node. `by_file` simulates a file-level copy, which has new inodes."""
     node.disk.close()
     node.disk = snapshot
     if by_file:
@@ -32,7 +32,7 @@ def restore(node: SimNode, snapshot: SimDisk, *, by_file: bool) -> None:
 
 
 def would_notice(peer: SimNode, node: SimNode, snapshot: SimDisk) -> bool:
-    """Whether a peer's disk proves that a node has gone on since a snapshot, even after a loss of power."""
+    """Whether a peer's disk proves that a node has advanced since a snapshot, even after a power failure."""
     then = read_record(snapshot.directory).histories.get(node.id, History())
     left = peer.disk.crash()
     known = read_record(left.directory).histories.get(node.id)
@@ -41,7 +41,7 @@ def would_notice(peer: SimNode, node: SimNode, snapshot: SimDisk) -> bool:
 
 
 async def roll_back(world: World, nodes: Sequence[SimNode], node: SimNode, seconds: float) -> list[str]:
-    """Roll a disk back, at times amid a restart of all nodes. Return the mistakes. Requires: no replica is damaged."""
+    """Roll back a disk, sometimes while all nodes restart. Returns the violations. Requires: no replica is corrupt."""
     snapshot, peers = node.disk.crash(), [one for one in nodes if one is not node]
     await asyncio.sleep(seconds)
     if not await comes_true(lambda: all(would_notice(peer, node, snapshot) for peer in peers), NOTICE_SECONDS):

@@ -1,6 +1,7 @@
-"""One simulation from one seed: a cluster, clients, faults; then everything is healed, and judged.
+"""Runs one simulation from a seed: starts a cluster and clients, injects faults, heals them, and checks the results.
 
-First safety, whatever happens; then, without faults, the cluster must serve again and its replicas must hold the same.
+Safety must hold under any faults. After the faults are healed, the cluster must serve again and its replicas must
+converge.
 """
 
 from __future__ import annotations
@@ -50,17 +51,17 @@ from shardforge.versions import NEWEST, OLDEST
 CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
 SUCCESSES_MIN = 5
-"""The clients of a workload go on after the faults until they have had so many, or the run would prove nothing."""
+"""After the faults, a workload's clients continue until they have this many successes, or the run proves nothing."""
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
-"""Where slices are shortest, their pauses add up to ten seconds in a query over some thousand rows."""
+"""The timeout for a final check. With the shortest time slices, a query over a few thousand rows pauses for 10 s."""
 LAG_SECONDS = 0.02
 COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
-"""Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
+"""The yield points per time slice, chosen by seed. Some runs switch in nearly every statement, and others rarely."""
 PAUSE_SECONDS_MAX = 0.01
-"""Between two slices of a statement. Others can commit meanwhile."""
+"""The maximum pause between two time slices of a statement. Other transactions can commit during it."""
 _CACHED = type(lru_cache(abs))
 
 
@@ -72,31 +73,34 @@ class Report:
     workload: str
     nodes: int
     seconds: float = 0.0
-    """Virtual ones."""
+    """The duration in virtual seconds."""
     answers: Counter[str] = field(default_factory=Counter)
-    """How often clients were told what."""
+    """The number of client attempts by outcome."""
     faults: int = 0
     splits: int = 0
     merges: int = 0
     moves: int = 0
     damages: int = 0
-    """Replicas of which a disk lost bytes."""
+    """The number of replicas that were corrupted."""
     interruptions: int = 0
-    """Snapshots that were disturbed in the midst of their transfer."""
+    """The number of snapshot transfers that were interrupted."""
     mirror_reads: int = 0
-    """Reads of other processes' replicas."""
+    """The number of reads from other processes' replicas."""
     refused_copies: int = 0
     takeovers: int = 0
-    """Copies of disks that have taken their originals' places."""
+    """The number of disk copies that replaced their originals."""
     stops: Counter[str] = field(default_factory=Counter)
-    """How often the alarm has stopped a statement, by module."""
+    """The number of times that the alarm preempted a statement, by module."""
     deliveries: int = 0
     trace: int = 0
     violations: list[str] = field(default_factory=list)
 
 
 def simulate(seed: int, **given: Any) -> Report:
-    """Run one simulation with some `Options`. The same arguments and limits give the same report in any process."""
+    """Run one simulation with the given `Options`.
+
+    The same arguments and limits give the same report in any process.
+    """
     options = Options(**given)
     report = Report(seed, options.workload, options.nodes)
     scheduler = _scheduler(seed, PAUSE_SECONDS_MAX / options.patience)
@@ -111,13 +115,13 @@ def simulate(seed: int, **given: Any) -> Report:
 
 
 def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler | None = None) -> list[str]:
-    """Run a scene in virtual time. Return the mistakes that its nodes have logged, or that ended tasks."""
+    """Run a scenario in virtual time. Returns the internal errors that its nodes logged or that killed tasks."""
     loop = SimLoop()
     violations: list[str] = []
     mistakes = _Mistakes()
     logging.getLogger("shardforge").addHandler(mistakes)
     running = gc.isenabled()
-    gc.disable()  # a collection closes abandoned coroutines at a moment that no seed knows
+    gc.disable()  # a collection would close abandoned coroutines at a nondeterministic point
     yielding.use(scheduler or _scheduler(seed, PAUSE_SECONDS_MAX))
     try:
         loop.run_until_complete(scene())
@@ -137,14 +141,14 @@ def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler |
 
 
 def _scheduler(seed: int, pause_seconds_max: float) -> Scheduler:
-    """The server's scheduler, whose slices end by a seeded count."""
+    """Return the server's scheduler, with time slices that end after a seeded count of yield points."""
     _clear_caches()
     clock = counted_clock(seed, SLICE_LOOKS[seed % len(SLICE_LOOKS)])
     return Scheduler(clock, pause=partial(Random(seed).uniform, 0.0, pause_seconds_max))
 
 
 def _clear_caches() -> None:
-    """Forget what earlier runs left in bounded caches: a hit passes fewer yield points than a miss."""
+    """Clear the bounded caches left by earlier runs, because a hit passes fewer yield points than a miss."""
     for name, module in list(sys.modules.items()):
         if name.startswith("shardforge."):
             for value in vars(module).values():
@@ -153,20 +157,20 @@ def _clear_caches() -> None:
 
 
 class _Mistakes(logging.Handler):
-    """Collects what nodes log of mistakes of ours that they survive: errors with an exception."""
+    """Collects the internal errors that nodes log and survive, which are error records with an exception."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
         self.found: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep it, if it is one."""
+        """Keep the record if it reports an internal error."""
         if record.exc_info and record.exc_info[1] is not None and not _tells_of_fault(record):
             self.found.append(f"{record.getMessage()}: {record.exc_info[1]!r}")
 
 
 def _tells_of_fault(record: logging.LogRecord) -> bool:
-    """Whether a client was told of the simulated fault. A task that dies of the same error is still a mistake."""
+    """Whether a record only reports an injected fault to a client. A task that dies of such an error is still a bug."""
     sqlstate = getattr(record, "fields", {}).get("sqlstate")
     if sqlstate == "XX001":
         return "is quarantined" in record.getMessage()
@@ -184,7 +188,7 @@ def _cancel_all(loop: SimLoop) -> None:
 
 
 class _Simulation:
-    """The clients of all workloads, on one cluster. A standby or a recovery has a second one, with its own faults."""
+    """Runs the clients of all workloads on one cluster. Standby and recovery add a second, with its own faults."""
 
     def __init__(self, report: Report, options: Options) -> None:
         self._report = report
@@ -192,7 +196,7 @@ class _Simulation:
         self._workloads = {name: ALL_WORKLOADS[name]() for name in options.workload.split("+")}
         self._clusters = [first := _Cluster(World(report.seed), report, options)]
         self._clients = {name: first.clients(WIRED[name]) for name in self._workloads}
-        for name in self._workloads.keys() & {"standby", "recovery"}:  # they are rivals
+        for name in self._workloads.keys() & {"standby", "recovery"}:  # at most one of them is in a run
             self._clusters.append(second := _Cluster(World(first.world.random.getrandbits(32)), report, options))
             second.world.places = first.world.places
             for client, remote in zip(self._clients[name], second.clients(0.0), strict=True):
@@ -201,7 +205,7 @@ class _Simulation:
         self._healed_at = inf
 
     async def run(self) -> None:
-        """The whole simulation."""
+        """Run the whole simulation."""
         loop, clusters = asyncio.get_running_loop(), self._clusters
         for cluster in clusters:
             cluster.start()
@@ -217,14 +221,17 @@ class _Simulation:
         self._report.seconds = loop.time()
 
     async def _in_time(self, what: str, work: Awaitable[object], seconds: float = 0.0) -> bool:
-        """Whether it ended not much later than it was to."""
+        """Await `work` and return whether it succeeded.
+
+        Records a violation if it fails or greatly overruns `seconds`.
+        """
         try:
             async with asyncio.timeout(seconds + STUCK_SECONDS * self._options.patience):
                 await work
         except TimeoutError:
             told = {one.last_error for some in self._clients.values() for one in (some[0], some[0].remote)}
             self._report.violations.append(f"{what} did not end; the last errors: {sorted(told)}")
-        except Exception:  # noqa: BLE001 - the report has it, with what may have led to it
+        except Exception:  # noqa: BLE001 - recorded in the report, along with its possible causes
             self._report.violations.append(f"{what} has failed: {traceback.format_exc(-4)}")
         else:
             return True
@@ -234,7 +241,7 @@ class _Simulation:
         now = asyncio.get_running_loop().time
         while now() < self._healed_at + (self._heal_seconds if self._is_starved(name) else 0):
             await self._workloads[name].step(client)
-            # The cluster has about the load of one workload, and with small limits a statement costs more.
+            # Keep the total load near that of one workload. With small limits, each statement also costs more.
             await asyncio.sleep(client.random.uniform(*THINK_SECONDS) * (2 * len(self._workloads) - 1))
         self._report.answers += client.answers
 
@@ -245,14 +252,15 @@ class _Simulation:
         self._report.violations += [f"{name}: too little succeeded" for name in self._clients if self._is_starved(name)]
         if not await self._in_time("a commit", self._clusters[0].decided()):
             return
-        for name in sorted(self._workloads, key="standby".__ne__):  # it lets the cluster write again
+        # Standby first, because it makes the cluster writable again.
+        for name in sorted(self._workloads, key="standby".__ne__):
             if not await self._insist(name, partial(self._judge, name)):
                 return
         for cluster in self._clusters:
             await cluster.compare()
 
     async def _insist(self, name: str, work: Callable[[Session], Awaitable[None]]) -> bool:
-        """Prepare or judge a workload, which must succeed before long when there are no faults."""
+        """Prepare or check a workload, with retries. Without faults, this must succeed within the healing timeout."""
         loop, client = asyncio.get_running_loop(), self._clients[name][0]
         end, known = loop.time() + self._heal_seconds, len(client.unexpected)
         while loop.time() < end and len(client.unexpected) == known:
@@ -267,7 +275,7 @@ class _Simulation:
 
 
 class _Cluster:
-    """The nodes of one world, their faults, and the checks of their state."""
+    """The nodes of one `World`, with their faults and the checks of their state."""
 
     def __init__(self, world: World, report: Report, options: Options) -> None:
         self.world = world
@@ -299,7 +307,7 @@ class _Cluster:
         return replace(config, sql=replace(config.sql, bulk_work=self._options.bulk_work))
 
     def clients(self, wired: float) -> list[Client]:
-        """New clients for one workload."""
+        """Create the clients for one workload."""
         self._clients += [Client(self.world, self._nodes, n, wired, self._options.patience) for n in range(CLIENTS)]
         return self._clients[-CLIENTS:]
 
@@ -327,7 +335,7 @@ class _Cluster:
             await asyncio.gather(self._faults.run(seconds), self._upgrade.run(seconds))
 
     async def end(self) -> None:
-        """Add to the report, and end all nodes."""
+        """Add this cluster's results to the report, and stop all nodes."""
         report, faults = self._report, self._faults
         report.violations += [error for client in self._clients for error in client.unexpected] + self.world.bugs
         report.violations += faults.mistakes + ([] if self._upgrade is None else self._upgrade.violations)
@@ -345,20 +353,20 @@ class _Cluster:
         await end_all(self._nodes)
 
     def _check_keys(self) -> None:
-        """A node has stored a cluster key."""
+        """Check that all members still accept each other's keys. Called whenever a node stores a cluster key."""
         keys = [node.key for node in self._nodes]
         if any(key.required and other.secret not in key.accepted for key in keys for other in keys):
             self._report.violations.append("a node refuses the cluster key of a member")
 
     async def decided(self) -> None:
-        """Return when the commits have ended whose clients did not wait. A judge's statements have to see one state."""
+        """Wait for commits that their clients abandoned to finish, so that the final checks see a stable state."""
         live = [node.store.coordinator.live for node in self._nodes if node.serves]
         for txn, living in [(txn, some) for some in live for txn, one in some.items() if one.undecided]:
-            while txn in living:  # noqa: ASYNC110 - its one callback belongs to its session
+            while txn in living:  # noqa: ASYNC110 - its only callback is used by its session
                 await asyncio.sleep(COMPARE_SECONDS)
 
     async def compare(self) -> None:
-        """Replicas of a shard must come to hold the same, and be as many as they should be; nothing is left over."""
+        """Wait for every shard to have the right number of identical replicas and no leftover transaction state."""
         loop = asyncio.get_running_loop()
         end = loop.time() + HEAL_SECONDS * self._options.patience
         wrong = self._differences()
@@ -392,7 +400,7 @@ class _Cluster:
                 wrong.append(f"shard {shard}: {len(copies)} replicas, voters {sorted(voters)}")
             elif len({_checksum(replica) for replica in copies if replica.is_whole}) > 1:
                 wrong.append(f"shard {shard}: replicas differ at {applied[0]}")
-            elif not all(replica.is_whole for replica in copies):  # also by damage that the checksum has just met
+            elif not all(replica.is_whole for replica in copies):  # includes corruption that the checksum just found
                 wrong.append(f"shard {shard}: a replica stays damaged")
         return wrong
 
@@ -400,7 +408,7 @@ class _Cluster:
         able = len(self._nodes) // self._options.processes - self._options.observers
         if shard == META_SHARD and able >= META_VOTERS:
             return {META_VOTERS}
-        # A replacement makes four machines five for a while. If the meta shard has grown then, it keeps four voters.
+        # A replacement briefly grows four machines to five. If the meta shard grew then, it keeps four voters.
         may_have_grown = shard == META_SHARD and able + 1 == META_VOTERS and self._faults.has_replaced
         return {FACTOR, able} if may_have_grown else {min(FACTOR, able)}
 
@@ -412,7 +420,7 @@ def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:
 
 
 def leftovers(nodes: Sequence[SimNode]) -> list[str]:
-    """The locks, pending commits, intents, records and receipts that leaders have. Without clients, all must go."""
+    """List the leaders' locks, pending commits, intents, records and receipts. Without clients, none may remain."""
     found = []
     for leader in [leader for node in nodes if node.running for leader in node.services.leaders.led.values()]:
         start, end = leader.descriptor.span.bounds
@@ -435,7 +443,7 @@ def leftovers(nodes: Sequence[SimNode]) -> list[str]:
 
 
 def _checksum(replica: Replica) -> int | str:
-    """The checksum of all pairs that replicas have in common, or its damage if it cannot be read."""
+    """Return the checksum of the pairs that all replicas share, or the corruption error if they cannot be read."""
     crc = 0
     try:
         for key, value in replica.machine.engine.scan(b"", b"\xff"):

@@ -1,6 +1,6 @@
-"""Runs many seeds on several cores. Limits are fixed at import, so each seed gets a new interpreter.
+"""Runs many seeds in parallel. Limits are fixed at import time, so each seed runs in a new interpreter.
 
-A run therefore inherits nothing from another, and the command that plays it again is the one that has run.
+A run therefore inherits no state from another, and the command printed to reproduce it is exactly the one that ran.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ def search(
     flags: Sequence[str] = (),
     python: Sequence[str] = (sys.executable,),
 ) -> list[int]:
-    """Run seeds, `jobs` at a time, and begin none after `seconds`. Return those that have failed."""
+    """Run seeds, `jobs` at a time, starting none after `seconds`. Returns the seeds that failed."""
 
     def passes(seed: int) -> bool:
-        # Beyond their limits, tables of keys and spills divide by Python's hash, which then decides their order.
+        # Above their limits, key tables and spills are partitioned by Python's hash, which then determines their order.
         variables = {"PYTHONHASHSEED": str(seed % 2**32), limits.VARIABLE: limits.CHOICE or chosen_limits(seed)}
         command = ["shardforge", "sim", "--mixed", "--seed", str(seed), *flags]
         passed, output = _run([*python, "-m", *command], {**os.environ, **variables})
@@ -57,6 +57,6 @@ def _run(command: list[str], env: dict[str, str]) -> tuple[bool, str]:
     try:
         done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False)
     except subprocess.TimeoutExpired:
-        return False, f"a run has not ended within {RUN_SECONDS_MAX} s"
-    # Without a report, the process has crashed. With one, stderr has only the nodes' warnings.
+        return False, f"a run did not finish within {RUN_SECONDS_MAX} s"
+    # No report on stdout means that the process crashed. Otherwise stderr has only the nodes' warnings.
     return not done.returncode, done.stdout.rstrip() or f"{done.stderr[-4000:]}exit code {done.returncode}"

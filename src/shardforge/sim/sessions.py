@@ -1,6 +1,6 @@
-"""The sessions of a simulated node: those of real connections, and those that workloads use directly.
+"""Tracks the sessions of a simulated node, both on real connections and used directly by workloads.
 
-One of the latter that ends is cancelled, whatever it was doing: its client is told nothing.
+A direct session is terminated by cancelling its task at any point, and its client gets no response.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ class SimSessions:
         connected.end_direct_work = self.cancel
 
     def begin[T](self, work: Coroutine[Any, Any, T], instance: Instance | None) -> asyncio.Task[T]:
-        """Run work that ends with the sessions of an instance, or else with the node."""
+        """Run work that is cancelled along with the sessions of `instance`, or with the node if that is None."""
         task = asyncio.create_task(preemptible(work))
         self._tasks[task] = instance
         task.add_done_callback(self._tasks.pop)
         return task
 
     def cancel(self, instance: Instance | None = None) -> list[asyncio.Future[Any]]:
-        """Cancel the work on an instance, or all work. Return what is to be awaited."""
+        """Cancel the work on an instance, or all work. Returns the futures to await."""
         tasks = [task for task, its in self._tasks.items() if instance is None or its is instance]
         for task in tasks:
             task.cancel()

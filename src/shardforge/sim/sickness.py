@@ -1,7 +1,7 @@
-"""Makes nodes of a simulated cluster sick, and demands progress meanwhile.
+"""Injects gray failures into a simulated cluster, and checks that it makes progress meanwhile.
 
-Other faults would excuse any delay, so a run with these trials has no others. Each trial is judged by what clients
-and load balancers see.
+Other faults could justify any delay, so a run with these trials injects no others. The checks use only what clients and
+load balancers observe.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from shardforge.sim.cuts import SETTLE_SECONDS, all_come_back
 from shardforge.sim.world import World
 
 PROGRESS_SECONDS: Final = 5.0
-"""So long after a node has fallen sick, the clients of the others write nearly as fast as before."""
+"""The time after a node degrades by which the other nodes must be back to nearly their previous write rate."""
 RATE_SHARE: Final = 0.8
 MEASURED_SECONDS: Final = 2.0
 SHARED_SECONDS: Final = 20.0
-"""How long clients have for their writes while all nodes are slow."""
+"""The timeout for the clients' writes while all nodes are slow."""
 SHARED_AILMENTS: Final = ("crawling-disk", "far", "throttled", "starved")
-"""A cluster can work although all its nodes have one of these."""
+"""The ailments that a cluster must tolerate on all its nodes at once."""
 SHARE_OF_ALL: Final = 0.25
-"""How often a trial makes all nodes slow, and not one."""
+"""The probability that a trial degrades all nodes instead of one."""
 THINK_SECONDS: Final = 0.02
 ROWS: Final = 8
 TABLE: Final = "beside_sickness"
@@ -36,7 +36,7 @@ ENDLESS_SECONDS: Final = 3600.0
 
 
 async def make_rows(node: SimNode) -> None:
-    """Make the table that the judges write."""
+    """Create the table that the checks write to."""
     driver = node.connect()
     await driver.log_in()
     await driver.execute(f"CREATE TABLE {TABLE} (node int, id int, n int, PRIMARY KEY (id, node))")
@@ -47,11 +47,11 @@ async def make_rows(node: SimNode) -> None:
 
 
 async def writes_at(nodes: Sequence[SimNode], seconds: float, most: int = 1 << 30) -> list[int]:
-    """How many rows a client of each node updates within `seconds`, one after the other."""
+    """Return how many rows one client per node updates sequentially within `seconds`."""
 
     async def write(node: SimNode) -> int:
         driver, done = node.connect(), 0
-        with suppress(TimeoutError, DatabaseError):  # both show in the count
+        with suppress(TimeoutError, DatabaseError):  # both are reflected in the count
             async with asyncio.timeout(seconds):
                 await driver.log_in()
                 while done < most:
@@ -67,7 +67,7 @@ async def writes_at(nodes: Sequence[SimNode], seconds: float, most: int = 1 << 3
 
 @asynccontextmanager
 async def suffering(world: World, nodes: Sequence[SimNode], ailment: str, severity: float) -> AsyncIterator[None]:
-    """Let nodes have an ailment."""
+    """Apply an ailment to the nodes for the duration of the context."""
     tasks = [asyncio.ensure_future(AILMENTS[ailment](world, node, ENDLESS_SECONDS, severity)) for node in nodes]
     try:
         yield
@@ -76,7 +76,10 @@ async def suffering(world: World, nodes: Sequence[SimNode], ailment: str, severi
 
 
 async def judge_one(world: World, nodes: Sequence[SimNode], sick: SimNode, ailment: str, severity: float) -> list[str]:
-    """What is wrong while one node is sick. Work takes no virtual time, so a dead node would not lower the rate."""
+    """Return the violations while one node is degraded.
+
+    Work takes no virtual time, so even a dead node would not lower the write rate of the others.
+    """
     others = [node for node in nodes if node is not sick]
     before, instances = sum(await writes_at(others, MEASURED_SECONDS)), [node.instance for node in others]
     async with suffering(world, [sick], ailment, severity):
@@ -94,7 +97,7 @@ async def judge_one(world: World, nodes: Sequence[SimNode], sick: SimNode, ailme
 
 
 async def judge_all(world: World, nodes: Sequence[SimNode], ailment: str, severity: float) -> list[str]:
-    """What is wrong while all nodes are equally slow."""
+    """Return the violations while all nodes are equally slow."""
     async with suffering(world, nodes, ailment, severity):
         await writes_at(nodes, PROGRESS_SECONDS)
         counts = await writes_at(nodes, SHARED_SECONDS, most=2)
@@ -107,7 +110,7 @@ def _is_ready(node: SimNode) -> bool:
 
 
 class SicknessTrials:
-    """One trial after the other. `voting`: the nodes that are no observers."""
+    """Runs gray failure trials in sequence. `voting` lists the nodes that are not observers."""
 
     def __init__(self, world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> None:
         self.violations: list[str] = []
@@ -117,7 +120,7 @@ class SicknessTrials:
         self._voting = [node for node in nodes if node.id in voting]
 
     async def run(self, seconds: float) -> None:
-        """Begin trials for so long, and at least one. All nodes are ready again at the end."""
+        """Start trials for `seconds`, and run at least one. All nodes must be ready again at the end."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while await self._all_are_ready() and not self.violations and (not self.count or loop.time() < end):

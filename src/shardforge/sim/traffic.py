@@ -1,8 +1,8 @@
-"""Counts the messages of a large cluster without faults, to show which process would be its limit.
+"""Counts the messages in a large cluster without faults, to show which process would be its bottleneck.
 
-The replicas are spread from the start. Every node has the same clients, which choose their rows evenly from all shards.
-A message counts for its sender and for its receiver. A call and its answer are two messages. The Raft messages of
-one frame are one, however many groups they serve.
+The replicas are spread out from the start. Every node has the same clients, which pick rows uniformly from all shards.
+A message is counted for both its sender and its receiver. A call and its response are two messages. The Raft messages
+in one frame count as one, regardless of how many groups they belong to.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shardforge.sim.world import World
 HASHES = 1 << 16
 ACCOUNTS = 1_000_000
 CLIENTS = 2
-"""Each node has this many clients, and they do not think between their transactions."""
+"""The number of clients per node. They have no think time between transactions."""
 PHASE_SECONDS = 0.5
 TICK_SECONDS = 0.1
 _READ = "SELECT balance FROM account WHERE id = $1::int"
@@ -34,7 +34,7 @@ _ADD = """INSERT INTO account VALUES ($1::int, $2::int)
 
 @dataclass(slots=True)
 class Phase:
-    """The messages of some virtual time."""
+    """The message counts for one interval of virtual time."""
 
     name: str
     seconds: float
@@ -44,7 +44,7 @@ class Phase:
 
     @property
     def methods(self) -> list[str]:
-        """The kinds of messages, the most frequent first."""
+        """The kinds of message, most frequent first."""
         return sorted({method for _, method in self.messages}, key=lambda method: (-self.count(method), method))
 
     def by_node(self, method: str = "") -> Counter[NodeId]:
@@ -55,11 +55,14 @@ class Phase:
         return counts
 
     def count(self, method: str = "") -> int:
-        """How many messages there were."""
+        """Return the number of messages of one kind, or of all kinds."""
         return self.by_node(method).total() // 2
 
     def busiest(self, method: str = "") -> tuple[NodeId, float]:
-        """The node with most of them, and its share. That is 0.5 if it takes part in every one."""
+        """Return the node with the most messages, and its share.
+
+        The share is 0.5 if it sends or receives every message.
+        """
         counts = self.by_node(method)
         [(node, count)] = counts.most_common(1)
         return node, count / counts.total()
@@ -74,14 +77,14 @@ class Traffic:
 
 
 def measure(seed: int, nodes: int, shards: int) -> Traffic:
-    """Start a cluster, let it rest, and put it under load."""
+    """Start a cluster, leave it idle, and then put it under load."""
     traffic = Traffic()
     traffic.violations += play(seed, lambda: _Measurement(traffic, seed, nodes, shards).run())
     return traffic
 
 
 def _spread_shards(count: int, nodes: int) -> list[ShardDescriptor]:
-    """Shards with equal runs of shard-key hashes. Each node shares its groups with many others."""
+    """Return shards with equal ranges of shard key hashes. Each node shares its Raft groups with many other nodes."""
     voters = META_VOTERS if nodes >= META_VOTERS else min(nodes, FACTOR)
     meta, data = initial_shards(1, [NodeId(node + 1) for node in range(voters)])
     bounds = [data.span.start, *(colocated_boundary(n * HASHES // count) for n in range(1, count)), data.span.end]
@@ -111,7 +114,7 @@ class _Measurement:
         return False
 
     async def run(self) -> None:
-        """Go through the phases."""
+        """Run the phases in order."""
         try:
             async with asyncio.timeout(HEAL_SECONDS):
                 await self._start()
@@ -128,7 +131,7 @@ class _Measurement:
     async def _start(self) -> None:
         for node in self._nodes:
             node.start()
-        while not all(node.serves for node in self._nodes):  # noqa: ASYNC110 - several nodes, looked at from outside
+        while not all(node.serves for node in self._nodes):  # noqa: ASYNC110 - polls several nodes from outside
             await asyncio.sleep(TICK_SECONDS)
         session = self._nodes[0].session()
         await session.execute("CREATE TABLE account (id int PRIMARY KEY, balance int) WITH (shard_key = 'id')")

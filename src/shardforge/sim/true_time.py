@@ -1,4 +1,4 @@
-"""The true time, which only the simulator knows, and the check of states of the past against it."""
+"""Provides the true time, which only the simulator knows, and checks timestamps and historical reads against it."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from shardforge.shard.oracle.clocks import TOLERANCE_US
 
 START_US = 1_700_000_000_000_000
 SKEW_US_MAX = 20_000
-"""A clock that is right differs so much from the true time at most."""
+"""The maximum difference between a correct clock and the true time."""
 MARGIN_US = TOLERANCE_US + SKEW_US_MAX
 
 
 class Step(NamedTuple):
-    """An acknowledged commit that brought a counter to a number, and the true times of its beginning and its answer."""
+    """An acknowledged commit that set a counter to `number`, with the true times of its start and its response."""
 
     number: int
     began_us: int
@@ -24,26 +24,26 @@ class Step(NamedTuple):
 
 
 class TrueTime:
-    """One world's time."""
+    """The true time of one `World`."""
 
     def __init__(self) -> None:
         self.misled: list[tuple[int, int]] = []
-        """From when to when so many clocks were wrong that the cluster could not know the time."""
+        """The (start, end) intervals in which too many clocks were wrong for the cluster to know the time."""
 
     def now_us(self) -> int:
         """Microseconds since 1970."""
         return START_US + int(asyncio.get_running_loop().time() * 1e6)
 
     def mislead(self) -> None:
-        """Let such a period begin."""
+        """Start an interval in which the cluster cannot know the time."""
         self.misled.append((self.now_us(), INFINITY))
 
     def recover(self) -> None:
-        """Let it end."""
+        """End that interval."""
         self.misled[-1] = self.misled[-1][0], self.now_us()
 
     def wrong_time(self, began_us: int, shown_us: int) -> list[str]:
-        """What is wrong with a time that SQL has shown between `began_us` and now."""
+        """Return the violations for a time that SQL reported between `began_us` and now."""
         now_us = self.now_us()
         if any(start <= now_us and began_us <= end + MARGIN_US for start, end in self.misled):
             return []
@@ -51,7 +51,7 @@ class TrueTime:
         return [] if is_right else [f"now() is wrong: {shown_us} between {began_us} and {now_us}"]
 
     def wrong_state(self, steps: Iterable[Step], moment_us: int, number: int) -> list[str]:
-        """What is wrong with a state of a moment in which the counter has a number."""
+        """Return the violations for a read as of `moment_us` that saw the counter at `number`."""
         if any(start - MARGIN_US <= moment_us <= end + MARGIN_US for start, end in self.misled):
             return []
         for step in steps:

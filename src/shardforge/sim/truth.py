@@ -1,4 +1,4 @@
-"""Checks that hold for the tables of every workload."""
+"""Implements the checks that apply to the tables of every workload."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from shardforge.txn.coordinator import Isolation
 
 POLL_SECONDS = 0.1
 _NUMBER_AT = {b"r": slice(1, 5), b"h": slice(3, 7)}
-"""Where keys have their table's number. Behind a shard key, only the table's definition finds it."""
+"""The position of the table number in a key, by key prefix. After a shard key, it depends on the table definition."""
 _NO_TABLE = 0xFFFFFFFF
 
 Dump = dict[str, list[str]]
-"""The rows of tables as sorted texts, by the tables' names."""
+"""The rows of each table as sorted strings, by table name."""
 
 
 async def texts_of(session: Session, table: str) -> list[str]:
-    """One table's part of a dump."""
+    """Return one table's rows as sorted strings."""
     return sorted(text for (text,) in await rows_of(session, f"SELECT whole::text FROM ONLY {table} whole"))
 
 
 async def dump(session: Session) -> tuple[Timestamp, Dump]:
-    """The database at one timestamp. As in pg_dump, locks keep the definitions."""
+    """Dump the database at one timestamp. As in pg_dump, table locks keep the definitions from changing."""
     while True:
         await session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         names = sorted(table.name for table in session.catalog.tables() if not table.temporary_session)
@@ -48,7 +48,7 @@ async def dump(session: Session) -> tuple[Timestamp, Dump]:
 
 
 async def differences(truth: Dump, session: Session) -> list[str]:
-    """How the tables of a copy differ from a dump."""
+    """Describe how the tables of a copy differ from a dump."""
     return [
         f"a copy of {table} has {len(found)} rows for {len(rows)}, and differs in {sorted({*rows} ^ {*found})[:2]}"
         for table, rows in truth.items()
@@ -62,7 +62,7 @@ def broken(findings: Iterable[Finding]) -> list[str]:
 
 
 async def broken_constraints(session: Session) -> list[str]:
-    """Check all constraints and indexes of a cluster. Raises 57P03 while a fault keeps one from being checked."""
+    """Check all constraints and indexes in a cluster. Raises 57P03 if a fault prevents one from being checked."""
     check = IntegrityCheck(session.instance)
     await check.run()
     if unchecked := [finding for finding in check.findings if finding.state == "unchecked"]:
@@ -71,9 +71,9 @@ async def broken_constraints(session: Session) -> list[str]:
 
 
 async def leftovers(instance: Instance) -> list[str]:
-    """Wait for the purge. Afterwards every stored row must be of a table."""
+    """Wait for dropped tables to be purged, then check that every stored row belongs to a table."""
     coordinator, catalog = instance.store.coordinator, instance.catalog
-    while any(await stored_rows(coordinator, codec.DROPPED_PREFIX)):  # noqa: ASYNC110 - the controller tells nobody
+    while any(await stored_rows(coordinator, codec.DROPPED_PREFIX)):  # noqa: ASYNC110 - the controller sends no notification
         await asyncio.sleep(POLL_SECONDS)
     tables = [(table, table) for one in catalog.databases() for table in catalog.current(one.name).tables()]
     keys = Keys(tables, OidMap({}))
@@ -82,7 +82,7 @@ async def leftovers(instance: Instance) -> list[str]:
 
 
 async def unreserved_numbers(session: Session) -> list[str]:
-    """At no time may rows be stored under a number that a new table can still get."""
+    """Check that no rows are stored under a table number that could still be allocated. This must always hold."""
     highest = max(map(_table_number, await _stored_keys(session.instance)), default=0)
     counter = await session.coordinator.read_latest(codec.OID_COUNTER)
     is_reserved = not highest or (counter is not None and highest < codec.decode_int(counter))

@@ -1,7 +1,8 @@
-"""An upgrade in the simulator: nodes change their release one by one, and every message is checked meanwhile.
+"""Simulates a rolling upgrade. Nodes switch releases one by one, and every message is checked meanwhile.
 
-A node of the previous release runs today's code at the oldest cluster version. `previous_forms.json` has the forms
-that the real release knows. So a message or command that is added later is noticed without any change here.
+A node on the previous release runs the current code at the oldest cluster version. `previous_forms.json` lists the
+message and storage formats that the real previous release supports. A message or command that is added later is
+therefore detected without any change here.
 """
 
 from __future__ import annotations
@@ -28,22 +29,22 @@ from shardforge.versions import NEWEST, OLDEST
 
 PREVIOUS_FORMS: Final = Path(__file__).with_name("previous_forms.json")
 SHARE_OF_RUN: Final = 0.5
-"""The restarts take about so much of a run, so that clients go on working after the raise."""
+"""The approximate fraction of a run that the restarts take, so that clients keep working after the version bump."""
 RACE_SECONDS_MAX: Final = 0.7
-"""A node tries to go back so soon after the last restart, when the version is about to be raised."""
+"""The maximum delay after the last restart before a node attempts a downgrade, racing with the version bump."""
 
 
 class PreviousAgent(NodeAgent):
-    """The agent of the previous release, which knows no version but the oldest."""
+    """The node agent of the previous release, which supports only the oldest cluster version."""
 
     release = f"{OLDEST.label}.0"
 
     async def keep_version(self) -> None:
-        """Pin nothing, whatever a book proposes."""
+        """Never pin a version, regardless of what the address book proposes."""
 
 
 async def install(node: SimNode, *, old: bool) -> bool:
-    """Restart a node with the previous release or with this one. False: the previous one refuses its disk."""
+    """Restart a node on the previous or the current release. Returns False if the previous one rejects its disk."""
     if old and node.version.pinned > OLDEST:
         return False
     node.agent = PreviousAgent if old else NodeAgent
@@ -55,7 +56,7 @@ async def install(node: SimNode, *, old: bool) -> bool:
 
 
 class Upgrade:
-    """The upgrade of nodes that have not started yet, and whose cluster has the oldest version."""
+    """Upgrades a cluster that is at the oldest version. Create it before the nodes start."""
 
     def __init__(self, world: World, nodes: Sequence[SimNode]) -> None:
         self.violations: list[str] = []
@@ -66,7 +67,7 @@ class Upgrade:
         world.watchers.append(self._check)
 
     async def run(self, seconds: float) -> None:
-        """Upgrade every node. One goes back and forth on the way, and another tries that at the end."""
+        """Upgrade every node. One is also downgraded and upgraded again, and another attempts that at the end."""
         order = self._random.sample(self._nodes, len(self._nodes))
         steps = [(order[0], False), (order[0], True), *((node, False) for node in reversed(order))]
         pause = SHARE_OF_RUN * seconds / (len(steps) + 1)
@@ -80,7 +81,7 @@ class Upgrade:
             await install(late, old=False)
 
     def unfinished(self) -> list[str]:
-        """The nodes that have not got the newest version."""
+        """Report the nodes that have not reached the newest version."""
         return [f"node {node.id} stays at an old version" for node in self._nodes if node.version.version < NEWEST]
 
     def _check(self, parcel: Parcel) -> None:
@@ -99,7 +100,7 @@ def _previous_forms() -> Mapping[str, Any]:
 
 
 def form_of(family: str, kind: type[msgspec.Struct]) -> str:
-    """The name of a call to a leader, an answer or a command. Its tag counts, because its class may be renamed."""
+    """Return the format name of a call, response or command. It uses the tag, because the class can be renamed."""
     return f"{family} {kind.__struct_config__.tag}"
 
 
@@ -131,7 +132,7 @@ def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
 
 
 def _new_fields_in(value: object, shape: Any) -> Iterator[str]:
-    """The fields that a recorded shape lacks, and that do not have their defaults. An old node would ignore them."""
+    """Yield the non-default fields that are missing from a recorded shape. An old node would ignore them."""
     if isinstance(shape, dict) and "one of" in shape:
         for one in shape["one of"]:
             yield from _new_fields_in(value, one)

@@ -1,6 +1,6 @@
-"""Replication connections in the simulator. They lead to any node of the simulated cluster itself.
+"""Simulates replication connections, which connect to any node of the simulated cluster itself.
 
-A connection string is the name of a database.
+A connection string is just a database name.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class SimUpstreams:
         self._world = world
 
     async def shown(self, connection: str) -> str:
-        """Return the connection string as it is, because it has no secrets here."""
+        """Return the connection string unchanged, because it contains no secrets."""
         return connection
 
     async def connect(self, connection: str, application: str) -> SimUpstream:
@@ -61,7 +61,7 @@ class SimUpstream(Driver):
         self._streams = False
 
     async def rows(self, command: str) -> list[list[str | None]]:
-        """Run a simple query after a delay, and return its rows as texts."""
+        """Run a simple query after a delay, and return its rows as text."""
         await asyncio.sleep(self._world.delay())
         try:
             rows, tag = await self._answer(message(b"Q", command.encode() + b"\0"))
@@ -71,7 +71,7 @@ class SimUpstream(Driver):
         return [[None if value is None else str(value) for value in row] for row in rows]
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """See `Upstream`. A transaction often comes in several parts."""
+        """See `Upstream`. A transaction is often split across several calls."""
         found: list[bytes] = []
         for _ in range(self._world.random.randint(1, BATCH_MAX)):
             coming = self._coming = self._coming or asyncio.create_task(self._next())
@@ -88,12 +88,12 @@ class SimUpstream(Driver):
         return found
 
     def send(self, data: bytes, /) -> None:
-        """Send a message in a stream. It is dropped outside a stream."""
+        """Send a message on the replication stream. It is dropped if no stream is active."""
         if self._streams and not self.is_closing():
             self._connection.data_received(message(b"d", data))
 
     def close(self) -> None:
-        """End the connection, from either side."""
+        """Close the connection, from either side."""
         super().close()
         if self._coming is not None:
             self._coming.add_done_callback(lambda task: task.cancelled() or task.exception())

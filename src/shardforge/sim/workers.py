@@ -1,4 +1,4 @@
-"""Bulk workers that run their real code in the simulator's process, and fail or die when the seed says so."""
+"""Runs the real bulk worker code inside the simulator's process, with seeded failures and crashes."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from shardforge.sql.bulk.workers import InPlace
 
 
 class SimWorker(InPlace):
-    """A fault strikes after the call's work, so the node also finds files of which it was not told."""
+    """A bulk worker whose faults occur after a call's work, so the node also finds files that were never reported."""
 
     def __init__(self, world: World) -> None:
         super().__init__()
         self._world = world
 
     def ask(self, message: bytes) -> bytes:
-        """Answer, or die before or after the answer has left."""
+        """Handle a request, and possibly die before or after sending the response."""
         answer = super().ask(message)
         if not self._is_struck():
             return answer

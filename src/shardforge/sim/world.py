@@ -1,7 +1,7 @@
-"""The environment of simulated nodes: weather, clocks that drift and jump, disks that take time and break, pauses.
+"""Simulates the environment of the nodes: network conditions, clock drift and jumps, slow or failing disks, and pauses.
 
-Every random choice comes from the world's one generator, and every delivery goes into its trace: equal seeds give equal
-traces.
+Every random choice comes from the world's single generator, and every delivery is hashed into its trace, so equal seeds
+give equal traces.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 
 SLOWNESS = 100
-"""How many times as long a slow disk takes."""
+"""The slowdown factor of a slow disk."""
 LOOK_SECONDS = 0.1
-"""How often a delayed call looks whether its disk is well again."""
+"""The interval at which a delayed disk call checks whether the disk has recovered."""
 RETRANSMISSION_SECONDS = 0.2
-"""TCP sends a lost packet again after so long, and after twice as long if that is lost too."""
+"""TCP's initial retransmission timeout. It doubles with each further loss."""
 
 
 @dataclass(slots=True)
@@ -42,16 +42,16 @@ class Weather:
     duplicates: float = 0.0
     delay_seconds: float = 0.001
     spike: float = 0.0
-    """The share of frames that take up to a hundred times as long, and so are overtaken."""
+    """The fraction of frames that take up to a hundred times longer, and so are reordered."""
     late: float = 0.0
-    """The share of calls that arrive after their callers have given up."""
+    """The fraction of calls that arrive after their callers have timed out."""
     disk_seconds: float = 0.0005
     worker_faults: float = 0.0
-    """The share of calls at which a bulk worker dies, or finds its disk full or failing."""
+    """The fraction of calls in which a bulk worker dies, or finds its disk full or failing."""
 
 
 class World:
-    """One simulation's surroundings."""
+    """The shared environment of one simulated cluster."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -61,53 +61,59 @@ class World:
         self.time = TrueTime()
         self.weather = Weather()
         self.places: dict[str, Callable[[], Awaitable[Archive]]] = {}
-        """Opens the backups that a cluster makes or follows, by the name of their place."""
+        """Functions that open the backup archives that a cluster writes or follows, by destination name."""
         self.networks: dict[str, SimNetwork] = {}
-        """The running processes, by their addresses. A copy has its original's id, and shares the faults of that id."""
+        """The running processes by address.
+
+        A clone has its original's id, and shares the faults injected for that id.
+        """
         self.apart: set[frozenset[str]] = set()
-        """Pairs of addresses between which nothing passes."""
+        """Pairs of addresses that cannot communicate."""
         self.intercept: Callable[[Parcel], bool] = lambda _parcel: False
-        """Sees every message. True takes it out of the network, for a scripted scene to deliver."""
+        """Called for every message. Returning True removes it from the network, for a test scenario to deliver."""
         self.watchers: list[Callable[[Parcel], None]] = []
-        """Each sees every message before that, and changes nothing."""
+        """Read-only observers that see every message before `intercept` does."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
-        """(from, to): what is lost on its way."""
+        """The (from, to) pairs whose messages are dropped."""
         self.blocked: set[tuple[NodeId, NodeId]] = set()
-        """(from, to): no connection can be made. Frames and calls are lost, but the other side's calls are answered."""
+        """The (from, to) pairs that cannot connect.
+
+        Frames and calls are lost, but reverse calls still get responses.
+        """
         self.avoided: set[NodeId] = set()
-        """Nodes at which clients begin nothing."""
+        """The nodes to which clients send no new requests."""
         self.listeners: list[Callable[[], Any]] = []
-        """For each node: a new connection to it, or None while it does not run."""
+        """For each node, a function that returns a new connection to it, or None if it is not running."""
         self.slow: set[NodeId] = set()
         """Nodes whose disks are slow."""
         self.disk_delays: dict[NodeId, float] = {}
-        """The further seconds that each call to a node's disk takes."""
+        """The extra latency of each disk call, by node."""
         self.distances: dict[NodeId, float] = {}
-        """The further seconds that each message to or from a node takes."""
+        """The extra latency of each message to or from a node."""
         self.losses: dict[NodeId, float] = {}
-        """The share of packets that the links of a node lose. No message is lost by that, but each may be late."""
+        """The packet loss rate of each node's links. This delays messages but does not lose them."""
         self.stall_seconds_max = float("inf")
-        """The longest wait behind a packet that is lost again and again."""
+        """The maximum delay caused by a packet that is lost repeatedly."""
         self.broken: dict[NodeId, int] = {}
-        """Nodes whose disks refuse every change, and with which errno. ENOSPC refuses only what takes room."""
+        """The errno with which each broken disk fails all changes. ENOSPC fails only operations that need space."""
         self.bugs: list[str] = []
-        """The internal errors that have stopped replicas. The node's next start would hide them."""
+        """The internal errors that stopped replicas. They are recorded here because a restart would hide them."""
         self.failing: dict[NodeId, Fails] = {}
-        """Nodes whose disks refuse single operations."""
+        """The callbacks that fail individual disk operations, by node."""
         self.machines: dict[NodeId, SimMachine] = {}
-        """The machines that run several processes, by their first one."""
+        """The machines that run several processes, by the id of their first process."""
         self.trace = 0
         self.deliveries = 0
         self._paused: dict[NodeId, asyncio.Event] = {}
         self._stalled_until: dict[tuple[NodeId, NodeId], float] = {}
 
     def note(self, what: bytes) -> None:
-        """Add to the trace."""
+        """Hash an event into the trace."""
         now = asyncio.get_running_loop().time()
         self.trace = zlib.crc32(b"%.9f %s" % (now, what), self.trace)
 
     def delay(self) -> float:
-        """How long a frame takes."""
+        """Return a random latency for one frame."""
         weather = self.weather
         taken = weather.delay_seconds * (0.5 + self.random.random())
         if weather.spike and self.random.random() < weather.spike:
@@ -115,14 +121,14 @@ class World:
         return taken
 
     def transit(self, sender: NodeId, receiver: NodeId) -> float:
-        """How long a message takes from one node to another."""
+        """Return the latency of a message from one node to another."""
         taken = self.delay()
         if self.distances:
             taken += max(self.distances.get(sender, 0.0), self.distances.get(receiver, 0.0))
         return taken + self._stall(sender, receiver) if self.losses else taken
 
     def _stall(self, sender: NodeId, receiver: NodeId) -> float:
-        """The seconds for which a message waits behind a lost packet, which may be its own."""
+        """Return how long a message waits for the retransmission of a lost packet, its own or an earlier one."""
         now, loss = asyncio.get_running_loop().time(), max(self.losses.get(sender, 0.0), self.losses.get(receiver, 0.0))
         until, pause = self._stalled_until.get((sender, receiver), 0.0), RETRANSMISSION_SECONDS
         if until <= now:
@@ -133,13 +139,13 @@ class World:
         return until - now
 
     def arrives(self, sender: NodeId, receiver: NodeId) -> bool:
-        """Whether a frame that is on its way comes through."""
+        """Whether a frame in flight is delivered."""
         if (sender, receiver) in self.cut:
             return False
         return not self.weather.loss or self.random.random() >= self.weather.loss
 
     def disk_error(self, node: NodeId, operation: Operation) -> int | None:
-        """The errno with which a node's disk refuses an operation now."""
+        """Return the errno with which a node's disk fails an operation now, or None."""
         code = self.broken.get(node)
         if code and (code != errno.ENOSPC or operation in ("grow", "create")):
             return code
@@ -148,11 +154,11 @@ class World:
     # ---- pauses ----------------------------------------------------------------------------------
 
     def pause(self, node: NodeId) -> None:
-        """Let a node stand still: time passes, and it notices nothing."""
+        """Pause a node. Time passes, but the node processes nothing."""
         self._paused.setdefault(node, asyncio.Event())
 
     def resume(self, node: NodeId) -> None:
-        """Let it go on where it was."""
+        """Resume a paused node."""
         event = self._paused.pop(node, None)
         if event is not None:
             event.set()
@@ -161,17 +167,20 @@ class World:
                     network.wake()
 
     def paused(self, node: NodeId) -> bool:
-        """Whether the node stands still."""
+        """Whether the node is paused."""
         return node in self._paused
 
     async def while_paused(self, node: NodeId) -> None:
-        """Return when the node does not stand still."""
+        """Wait until the node is not paused."""
         while (event := self._paused.get(node)) is not None:
             await event.wait()
 
 
 class SimClock:
-    """`ports.Clock` of one node: it runs `rate` times as fast as the world. Its wall time is true, but may jump."""
+    """Implements `ports.Clock` for one node, at `rate` times the world's speed.
+
+    Its wall time is true unless it jumps.
+    """
 
     def __init__(self, world: World, node: NodeId, rate: float, wall_offset_us: int) -> None:
         self._world = world
@@ -181,7 +190,7 @@ class SimClock:
         self._waited_ns = self._full_until_ns = 0
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds of this clock since the world began."""
+        """Return this clock's nanoseconds since the start of the simulation."""
         return int(asyncio.get_running_loop().time() * self._rate * 1e9)
 
     def wall_us(self) -> int:
@@ -189,7 +198,7 @@ class SimClock:
         return self._world.time.now_us() + self.wall_offset_us
 
     def busy_ns(self) -> tuple[int, int]:
-        """Work takes no virtual time, so the node is busy only while its core is said to be full."""
+        """Work takes no virtual time, so the node counts as busy only during `fill_core`."""
         return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
 
     def spent(self) -> tuple[int, int]:
@@ -197,18 +206,21 @@ class SimClock:
         return self.busy_ns()[0], 0
 
     def fill_core(self, seconds: float) -> None:
-        """Let the next seconds, and no more, count as time in which the node waits for its core."""
+        """Count exactly the next `seconds` as time that the node spends waiting for its core."""
         self._waited_ns = self.busy_ns()[1] + int(seconds * 1e9)
         self._full_until_ns = self.monotonic_ns() + int(seconds * 1e9)
 
     async def sleep(self, seconds: float) -> None:
-        """Wait, by this clock."""
+        """Sleep for `seconds` as measured by this clock."""
         await asyncio.sleep(seconds / self._rate)
         await self._world.while_paused(self._node)
 
 
 class SimBlocking:
-    """`ports.Threads` of one node: a call takes the disk's time, and happens somewhere within it."""
+    """Implements `ports.Threads` for one node.
+
+    A call takes the disk's latency, and runs at a random point within it.
+    """
 
     def __init__(self, world: World, node: NodeId, files: SimFiles) -> None:
         self._world = world
@@ -216,7 +228,7 @@ class SimBlocking:
         self._files = files
 
     async def run[T](self, call: Callable[[], T]) -> T:
-        """Make the call. A crash before its moment means that it never happened."""
+        """Run the call. If the node crashes before the chosen point, the call never happens."""
         world = self._world
         taken = world.weather.disk_seconds * (0.5 + world.random.random())
         if self._node in world.slow:
@@ -233,7 +245,7 @@ class SimBlocking:
         return result
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """The same of syncs. They share one call, because tasks are a simulation's chief cost."""
+        """Like `run`, for syncs. They share one call, because tasks are the main cost of a simulation."""
         errors: dict[int, OSError] = {}
 
         def sync() -> None:
@@ -246,4 +258,4 @@ class SimBlocking:
         asyncio.create_task(self.run(sync)).add_done_callback(lambda task: None if task.cancelled() else done(errors))
 
     def close(self) -> None:
-        """There are no threads to end."""
+        """Do nothing, because there are no threads."""

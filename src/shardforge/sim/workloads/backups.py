@@ -1,11 +1,13 @@
-"""Backups and restores beside writers, through every fault: each one that is restored must be one committed state.
+"""Runs backups and restores concurrently with writers and faults. Every restore must yield a committed state.
 
-Every transfer between accounts appends its number to a list, adds a row to a trail and deletes the row that is `TRAIL`
-older. So a restored database tells how far it is, whether its sums hold, and whether deletions are in it. One client
-makes, merges and prunes backups, and another restores them; both are interrupted now and then.
-A restore to the moment of a dump must equal it, in the tables of all workloads.
-A restore to a time must have the transfers that were answered by that true time.
-The header expires and the key changes now and then, and the last backups must restore with the newest key alone.
+Each transfer between accounts appends to a list, adds a row to a trail table, and deletes the row from `TRAIL`
+transfers earlier. A restored database therefore shows how recent it is, whether its sums are right, and whether it
+includes deletions. One client creates, merges and prunes backups, and another restores them. Both are occasionally
+interrupted.
+
+A restore to the timestamp of a dump must equal that dump, in the tables of all workloads. A restore to a wall-clock
+time must contain the transfers that were acknowledged by that true time. The archive header occasionally expires and
+the key is rotated, and the last backups must be restorable with only the newest key.
 """
 
 from __future__ import annotations
@@ -45,27 +47,27 @@ ACCOUNTS = 4
 OPENING_BALANCE = 100
 TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
-"""Backups and restores are interrupted after so long."""
+"""The range of times after which a backup or restore is interrupted."""
 KEEP_SECONDS = 30.0
 _EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
-"""A disk is full, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
+"""Expected errors: a full disk, a dead worker, or a fault that outlasted a protected timestamp with a small limit."""
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
-"""A restore has ended without an answer, and a small limit has let the cluster forget it before its repetition."""
+"""Expected when a restore finished without a response, and a small limit let the cluster forget it before the retry."""
 _SALT = b"salt"
 
 
 class MemoryDestination:
-    """A place that no fault of the cluster reaches."""
+    """An in-memory backup destination that the cluster's faults do not affect."""
 
     def __init__(self) -> None:
         self._objects: dict[str, bytes] = {}
 
     async def put(self, name: str, data: bytes) -> None:
-        """Store an object, and replace an older one of that name."""
+        """Store an object, replacing any existing one with that name."""
         self._objects[name] = data
 
     async def put_new(self, name: str, data: bytes) -> None:
-        """Store an object, unless there is one of that name."""
+        """Store an object, unless one with that name exists."""
         self._objects.setdefault(name, data)
 
     async def get(self, name: str) -> bytes | None:
@@ -73,17 +75,17 @@ class MemoryDestination:
         return self._objects.get(name)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        """Return `length` bytes of an object from `start` on."""
+        """Return `length` bytes of an object, starting at `start`."""
         if name not in self._objects:
             raise StorageError(f"could not read {name}: it is not there")
         return self._objects[name][start : start + length]
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        """List the objects whose names have the prefix, from `start` on, with their sizes."""
+        """List the objects with the prefix, starting at `start`, with their sizes."""
         return {name: len(data) for name, data in self._objects.items() if name.startswith(prefix) and name >= start}
 
     async def delete(self, names: Iterable[str]) -> None:
-        """Remove those of the objects that exist."""
+        """Delete the objects, ignoring those that do not exist."""
         for name in names:
             self._objects.pop(name, None)
 
@@ -98,29 +100,29 @@ class _Asked:
 
 
 def asked(client: Client, note: Callable[[str], None] = lambda _method: None) -> Cluster:
-    """The cluster, by way of whichever node serves each call. `note` is told of the calls."""
+    """Return a `Cluster` that sends each call to any serving node. `note` is called with each method name."""
     return cast("Cluster", _Asked(client, note))
 
 
 def _is_excused(error: BaseException) -> bool:
-    """A failing disk is known by its words, because a backup that was written wrongly has the same SQLSTATE."""
-    if FORGOTTEN and "restore is no longer in progress" in str(error):  # a fault has outlasted it
+    """Whether an error is expected. EIO is matched by its text, because an incorrect backup has the same SQLSTATE."""
+    if FORGOTTEN and "restore is no longer in progress" in str(error):  # it expired during a fault
         return True
     return isinstance(error, DatabaseError) and (error.sqlstate in _EXCUSED or os.strerror(errno.EIO) in str(error))
 
 
 async def on_this_thread[T](call: Callable[[], T]) -> T:
-    """The `Run` of a simulated archive."""
+    """Run the call inline. This is the `Run` of a simulated archive."""
     return call()
 
 
 def operator() -> Process:
-    """The process of the commands, on a host of its own."""
+    """Return the process that runs operator commands, on a separate host."""
     return Process("operator", 1, TrueTime().now_us)
 
 
 def memory_archive(key: bytes = b"") -> Archive:
-    """An archive without backups, which is encrypted if it is given a line of a key file."""
+    """Return an empty archive. It is encrypted if `key`, a line of a key file, is given."""
     tokens, header, codec = count(), Header(FORMAT, "place"), Codec()
     if key:
         codec = _steady_codec([Key(ORIGINAL, 1, key)])
@@ -129,7 +131,7 @@ def memory_archive(key: bytes = b"") -> Archive:
 
 
 def _steady_codec(keys: Sequence[Key]) -> Codec:
-    """Its nonces are zeros, because random ones would change the sizes of files, and so the run."""
+    """Return a codec with all-zero nonces. Random ones would change file sizes and make the run nondeterministic."""
     return Codec(keys, _SALT, nonce=bytes)
 
 
@@ -138,14 +140,14 @@ def _key_line(number: int) -> bytes:
 
 
 async def _opened_again(archive: Archive, keys: Sequence[bytes]) -> Archive:
-    """The archive as a new command opens it, with a key file of these lines."""
+    """Reopen the archive as a new command would, with a key file that has these lines."""
     file = KeyFile(b"".join(keys)) if archive.header.encrypted else None
     header, codec = await unlock(archive.place, file, create=False)
     return Archive(archive.place, header, _steady_codec(codec.keys), archive.run, archive.token, archive.process)
 
 
 class BackedUp:
-    """Transfers, backups and restores."""
+    """Runs transfers, backups and restores."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
@@ -154,14 +156,14 @@ class BackedUp:
         self._restoring: tuple[str, Timestamp] | None = None
         self._restored: dict[str, Timestamp] = {}
         self._times: dict[str, tuple[TrueTime, int]] = {}
-        """The time that each restore was asked for, if it was one."""
+        """The wall-clock time that each restore requested, for the restores that requested one."""
         self._steps: list[Step] = []
         self._dumps: dict[Timestamp, truth.Dump] = {}
         self._pruned_until = 0
         self._has_last = False
 
     async def prepare(self, session: Session) -> None:
-        """Accounts, the list and the trail."""
+        """Create the accounts, the list and the trail."""
         await session.execute("CREATE TABLE IF NOT EXISTS moved (id int PRIMARY KEY, balance int NOT NULL)")
         await session.execute("CREATE TABLE IF NOT EXISTS steps (id int PRIMARY KEY, numbers text NOT NULL)")
         await session.execute("CREATE TABLE IF NOT EXISTS trail (n int PRIMARY KEY, source int)")
@@ -173,13 +175,13 @@ class BackedUp:
         await session.execute("INSERT INTO steps VALUES (1, '') ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """A transfer; of two clients now and then a backup, or a restore."""
+        """Run a transfer. Some clients occasionally run a backup, a restore or a dump instead."""
         chance = client.random.random()
         if client.number == 0 and chance < 0.25:
             await self._operate(client)
         elif client.number == 2 and chance < 0.03:
             await client.attempt(self._dump)
-        elif client.number == 1 and chance < 0.15 / client.patience:  # each adds to what later backups carry
+        elif client.number == 1 and chance < 0.15 / client.patience:  # each restore enlarges later backups
             await self._hurried(client, self._restore(client))
         else:
             source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
@@ -218,7 +220,7 @@ class BackedUp:
 
     async def _back_up(self, client: Client) -> None:
         if client.random.random() < 0.15 and await self._archive.backups():
-            await self._archive.place.delete([HEADER])  # as a rule of expiry does
+            await self._archive.place.delete([HEADER])  # as an expiry rule would
             self._keys.insert(0, _key_line(len(self._keys)))
             self._archive = await _opened_again(self._archive, self._keys)
         random, archive = client.random, self._archive
@@ -231,7 +233,7 @@ class BackedUp:
             await prune(archive, oldest.time_us)
 
     async def _chosen_moment(self, client: Client, name: str) -> Timestamp | None:
-        """A moment for the restore of that name; None without backups."""
+        """Choose a recovery point for the restore `name`, or return None if there are no backups."""
         self._times.pop(name, None)
         backups = [one for one in await self._archive.backups() if one.since >= self._pruned_until]
         if not backups:
@@ -259,7 +261,7 @@ class BackedUp:
         self._restoring = None
 
     async def _back_up_a_dump(self, session: Session) -> Timestamp:
-        """Make a dump, and backups that have its moment."""
+        """Take a dump, and backups that cover its timestamp."""
         back_up = partial(create, LocalCluster(session.instance), self._archive, keep_seconds=100 * KEEP_SECONDS)
         await back_up()
         moment = await self._dump(session)
@@ -267,7 +269,7 @@ class BackedUp:
         return moment
 
     async def _restore_last(self, session: Session) -> None:
-        """Restore the present as a database, and one of its tables beside the living one."""
+        """Restore the current state as a new database, and one of its tables alongside the live table."""
         moment = await self._back_up_a_dump(session)
         archive = await _opened_again(self._archive, self._keys[:1])
         if not any(backup.has(moment) for backup in (await archive.survey()).usable):
@@ -282,7 +284,10 @@ class BackedUp:
         self._has_last = True
 
     async def judge(self, session: Session) -> list[str]:
-        """Check the restores and the last backup: each must be a past state, the older the shorter."""
+        """Check the restores and the last backup.
+
+        Each must be a past state, and later ones must not have fewer transfers.
+        """
         if not self._has_last:
             await self._restore_last(session)
         wrong = self.wrong + [str(one) for one in await verify(self._archive) if one.problem]
@@ -302,7 +307,7 @@ class BackedUp:
         return wrong
 
     async def _state_of(self, then: Session, name: str) -> tuple[str, list[str]]:
-        """The list of a restored database's transfers, and what does not fit that list."""
+        """Return a restored database's list of transfers, and any inconsistencies with that list."""
         [(text,)] = await rows_of(then, "SELECT numbers FROM steps WHERE id = 1")
         [(total,)] = await rows_of(then, "SELECT sum(balance) FROM moved")
         trail = await rows_of(then, "SELECT n, source FROM trail ORDER BY n")
@@ -312,7 +317,7 @@ class BackedUp:
         return text, [] if is_whole else [f"{name}: {total} in all, trail {trail}, not {expected}; index {found}"]
 
     def _wrong_past(self, name: str, text: str, kept: str) -> list[str]:
-        """What is wrong with a restored list of transfers, beside the living one."""
+        """Check a restored list of transfers against the live list `kept`, and against the requested time."""
         wrong = [] if kept.startswith(text) else [f"{name} has {text!r}, which does not begin {kept!r}"]
         if name in self._times:
             time, time_us = self._times[name]

@@ -1,6 +1,6 @@
-"""The basic workloads: the operations of simulated clients, and the checks of their results.
+"""Defines the `Workload` interface, the basic workloads, and the registry of all workloads.
 
-A workload makes its tables, takes one step of one client at a time, and judges at the end, when every fault is healed.
+A workload creates its tables, runs one client operation per step, and checks the results after all faults are healed.
 """
 
 from __future__ import annotations
@@ -47,34 +47,34 @@ WATCHED_US = 300_000
 
 
 class Workload(Protocol):
-    """One kind of use."""
+    """The interface of a workload."""
 
     async def prepare(self, session: Session) -> None:
-        """Make the tables. May be repeated after a failure."""
+        """Create the tables. This can be retried after a failure."""
         ...
 
     async def step(self, client: Client) -> None:
-        """One operation of one client."""
+        """Run one operation for one client."""
         ...
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies found at the end of the run."""
+        """Run the final checks, and return the anomalies found."""
         ...
 
 
 class Register:
-    """Single rows that are written and read: linearizable, whatever happens."""
+    """Reads and writes single rows, which must be linearizable under all faults."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
         self._values = 0
 
     async def prepare(self, session: Session) -> None:
-        """A table of registers."""
+        """Create the table of registers."""
         await session.execute("CREATE TABLE IF NOT EXISTS register (k int PRIMARY KEY, v int)")
 
     async def step(self, client: Client) -> None:
-        """Write one, or read one."""
+        """Write or read one register."""
         key = client.random.randrange(KEYS)
         if client.random.random() < 0.5:
             self._values += 1
@@ -83,7 +83,7 @@ class Register:
             params: tuple[int, ...] = (key, self._values)
         else:
             operation = Operation("read", key, None, client.rank())
-            limit = " LIMIT 1" if key % 2 else ""  # with it, the whole query runs at the leader
+            limit = " LIMIT 1" if key % 2 else ""  # with LIMIT, the whole query runs on the leader
             sql, params = f"SELECT v FROM register WHERE k = $1::int{limit}", (key,)
         self.operations.append(operation)
         answer = await client.attempt(lambda session: rows_of(session, sql, *params))
@@ -92,7 +92,7 @@ class Register:
             operation.value = answer.value[0][0]
 
     async def judge(self, session: Session) -> list[str]:
-        """Each register by itself, with what it holds at the end."""
+        """Check each register's history separately, including its final value."""
         final = dict(await rows_of(session, "SELECT k, v FROM register"))
         wrong = []
         last = max((o.began for o in self.operations), default=0) + len(self.operations)
@@ -105,21 +105,21 @@ class Register:
 
 
 class Append:
-    """Serializable transactions that read lists and append to them: no cycle, and in the order of real time."""
+    """Runs serializable transactions that read and append to lists. The history must be strictly serializable."""
 
     def __init__(self) -> None:
         self.transactions: list[Transaction] = []
         self._values = 0
 
     async def prepare(self, session: Session) -> None:
-        """A table of lists, all of them there from the start."""
+        """Create the table with all its lists, initially empty."""
         await session.execute("CREATE TABLE IF NOT EXISTS lists (k int PRIMARY KEY, v text NOT NULL)")
         await session.execute(
             f"INSERT INTO lists SELECT k, '' FROM generate_series(0, {KEYS - 1}) k ON CONFLICT DO NOTHING"
         )
 
     async def step(self, client: Client) -> None:
-        """One to three reads and appends."""
+        """Run a transaction of one to three reads and appends."""
         transaction = Transaction(began=client.rank())
         for _ in range(client.random.randint(1, 3)):
             key = client.random.randrange(KEYS)
@@ -134,7 +134,7 @@ class Append:
 
     async def _carry_out(self, session: Session, transaction: Transaction) -> None:
         [first, *others] = transaction.elements
-        if first.kind == "read" and not others:  # a statement is serializable by itself
+        if first.kind == "read" and not others:  # a single statement is serializable on its own
             [(text,)] = await rows_of(session, "SELECT v FROM lists WHERE k = $1::int", first.key)
             first.values = _numbers(text)
             return
@@ -151,7 +151,7 @@ class Append:
         await session.execute("COMMIT")
 
     async def judge(self, session: Session) -> list[str]:
-        """Lists as they are at the end give the order of the appends."""
+        """Check the history, taking the order of the appends from the final lists."""
         final = {k: _numbers(v) for k, v in await rows_of(session, "SELECT k, v FROM lists")}
         return wrong_lists(self.transactions, final)
 
@@ -161,13 +161,13 @@ def _numbers(text: str) -> list[int]:
 
 
 class Bank:
-    """Transfers at READ COMMITTED, and totals that never change, also as nodes without a majority read them."""
+    """Runs transfers at READ COMMITTED. The total must never change, even when read on a node without a majority."""
 
     def __init__(self) -> None:
         self.totals: list[int] = []
 
     async def prepare(self, session: Session) -> None:
-        """Accounts with an opening balance."""
+        """Create the accounts with their opening balance."""
         await session.execute("CREATE TABLE IF NOT EXISTS accounts (id int PRIMARY KEY, balance int NOT NULL)")
         await session.execute(
             f"INSERT INTO accounts SELECT id, {OPENING_BALANCE} FROM generate_series(1, {ACCOUNTS}) id"
@@ -175,7 +175,7 @@ class Bank:
         )
 
     async def step(self, client: Client) -> None:
-        """A transfer, or a total."""
+        """Run a transfer or read the total."""
         chance = client.random.random()
         if chance < 0.6:
             source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
@@ -191,7 +191,7 @@ class Bank:
             self.totals.append(answer.value)
 
     async def _transfer(self, session: Session, source: int, target: int, *, look: bool) -> int | None:
-        """Between two accounts. `look`: the total, as the transaction itself sees it halfway, and what is under way."""
+        """Transfer between two accounts. With `look`, return the total seen halfway, plus the amount in transit."""
         update = "UPDATE accounts SET balance = balance + $1::int WHERE id = $2::int"
         await session.execute("BEGIN")
         await session.execute(update, (-1, source))
@@ -207,12 +207,12 @@ class Bank:
             [(total,)] = await rows_of(session, "SELECT sum(balance) FROM accounts")
         except QueryError as error:
             if standby and error.sqlstate == "42P01":
-                return None  # a node that was cut off before it heard of the table
+                return None  # the node was partitioned before it learned of the table
             raise
-        return None if total is None else int(total)  # the past may reach back to before the opening
+        return None if total is None else int(total)  # a stale read can predate the accounts
 
     async def judge(self, session: Session) -> list[str]:
-        """Every total that anybody saw, and the last one."""
+        """Check every total that was read, and the final total."""
         [(last,)] = await rows_of(session, "SELECT sum(balance) FROM accounts")
         expected = ACCOUNTS * OPENING_BALANCE
         return [
@@ -223,14 +223,14 @@ class Bank:
 
 
 class FedBank(Bank):
-    """The bank, watched through change feeds: what they tell is whole transactions, in order, and all of them."""
+    """The bank workload with change feeds, which must deliver all transactions, whole and in order."""
 
     def __init__(self) -> None:
         super().__init__()
         self.wrong: list[str] = []
 
     async def step(self, client: Client) -> None:
-        """A step of the bank, or a feed for a while."""
+        """Run a bank step, or read a change feed for a while."""
         if client.random.random() < 0.15:
             await client.attempt(self._watch)
         else:
@@ -267,23 +267,25 @@ class FedBank(Bank):
             self.wrong.append(f"{what} was {total}")
 
     async def judge(self, session: Session) -> list[str]:
-        """As the bank, and what the watchers saw."""
+        """Check the bank, and what the change feeds delivered."""
         return [*self.wrong, *await super().judge(session)]
 
 
 class Counter:
-    """Increments at READ COMMITTED: each acknowledged one counts once, and no read goes back in time."""
+    """Increments a counter at READ COMMITTED. Each acknowledged increment counts once, and no read goes back
+    in time.
+    """
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
 
     async def prepare(self, session: Session) -> None:
-        """One counter at zero."""
+        """Create one counter, set to zero."""
         await session.execute("CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, n int)")
         await session.execute("INSERT INTO counter VALUES (1, 0) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Add one, or look. Most increments are lone changes, and some hold the row in a block."""
+        """Increment or read. Most increments are single statements, and some lock the row in a transaction block."""
         chance = client.random.random()
         operation = Operation("write" if chance < 0.7 else "read", 1, None, client.rank())
         self.operations.append(operation)
@@ -300,7 +302,10 @@ class Counter:
         return rows
 
     async def judge(self, session: Session) -> list[str]:
-        """Bounds for every value that was read or returned, and for the last. No two increments return the same."""
+        """Check the bounds of every observed value and of the final one.
+
+        No two increments may return the same value.
+        """
         [(last,)] = await rows_of(session, "SELECT n FROM counter WHERE id = 1")
         after = max((o.ended for o in self.operations), default=0.0) + 1
         final = Operation("read", 1, last, after, after, "ok")
@@ -316,20 +321,20 @@ class Counter:
 
 
 class Once:
-    """Increments that name a commit key and are repeated until acknowledged, and beyond: each key counts once."""
+    """Retries increments that have a commit key, even after they are acknowledged. Each key must count exactly once."""
 
     def __init__(self) -> None:
         self.keys: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """Counters at zero, on several shards."""
+        """Create counters on several shards, set to zero."""
         await session.execute("CREATE TABLE IF NOT EXISTS once (id int PRIMARY KEY, n int)")
         await session.execute(
             f"INSERT INTO once SELECT id, 0 FROM generate_series(0, {KEYS - 1}) id ON CONFLICT DO NOTHING"
         )
 
     async def step(self, client: Client) -> None:
-        """A new key, tried by one or by two at a time; or an old one once more."""
+        """Try a new key, with one or two concurrent attempts, or repeat an old key."""
         if self.keys and client.random.random() < 0.2:
             number = client.random.randrange(len(self.keys))
         else:
@@ -355,7 +360,7 @@ class Once:
         await session.execute("COMMIT")
 
     async def judge(self, session: Session) -> list[str]:
-        """Repeat every key, which settles the unknown ones; then each counts once."""
+        """Retry every key to resolve unknown outcomes, then check that each was counted once."""
         expected = dict.fromkeys(range(KEYS), 0)
         for number in range(len(self.keys)):
             await self._add(session, number)
@@ -370,7 +375,7 @@ class Once:
 
 
 class DdlBesideDml:
-    """Indexes, columns and tables come and go while rows are written: none is lost, and every index tells the truth."""
+    """Creates and drops indexes, columns and tables during writes. No row may be lost, and indexes must be correct."""
 
     def __init__(self, more_changes: Sequence[str] = ()) -> None:
         self._changes = [*SCHEMA_CHANGES, *more_changes]
@@ -379,11 +384,11 @@ class DdlBesideDml:
         self._columns = 0
 
     async def prepare(self, session: Session) -> None:
-        """A table of items."""
+        """Create the table of items."""
         await session.execute("CREATE TABLE IF NOT EXISTS items (id int PRIMARY KEY, n int)")
 
     async def step(self, client: Client) -> None:
-        """The first client changes the schema, the others use it."""
+        """The first client changes the schema, and the others read and write."""
         chance = client.random.random()
         if client.number == 0:
             await client.attempt(self._changed(client.random.choice(self._changes)))
@@ -420,7 +425,7 @@ class DdlBesideDml:
         return wrong
 
     async def judge(self, session: Session) -> list[str]:
-        """Whose insert was acknowledged is there, whose was refused is not, and indexes agree with the table."""
+        """Check that acknowledged inserts are present, rejected ones are absent, and indexes agree with the table."""
         there = {i for (i,) in await rows_of(session, "SELECT id FROM items")}
         wrong = [*self.wrong, *await self._both_ways(session)]
         for operation in self.inserts:
@@ -442,7 +447,7 @@ SCHEMA_CHANGES: Sequence[str] = (
     "CREATE TABLE IF NOT EXISTS other AS SELECT # AS a",
     "DROP TABLE IF EXISTS other",
 )
-"""`#` is a number that is used once."""
+"""`#` is replaced by a unique number."""
 REWRITES = (
     "ALTER TABLE items ALTER n TYPE bigint",
     "ALTER TABLE items ALTER n TYPE int",
@@ -489,7 +494,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "jobs": Jobs,
     "notifications": Notifications,
 }
-"""The workloads that suit a cluster of any version and kind."""
+"""The workloads that can run on a cluster of any version and configuration."""
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     **WORKLOADS,
     "imports": Imports,
@@ -500,12 +505,12 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     "scheduled": Scheduled,
     "recovery": Recovery,
 }
-"""The workloads by the names that --workload takes. The others need the newest version, and synchronous commits."""
+"""All workloads, by their --workload names. The additional ones need the newest version and synchronous commits."""
 _BACKUPS = ("backup", "scheduled", "standby", "recovery")
 _DIRECT = ("operator", "fed-bank", "followed", "moments", "notifications", "slot", "subscriber", *_BACKUPS)
 _COPYING = ("loads", "imports", "shipments")
 WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | dict.fromkeys(_COPYING, 1.0)
-"""How often clients use a connection. A COPY needs one, and some workloads need the session itself."""
+"""The probability that a client uses a wire connection. COPY needs one, and some workloads need a direct session."""
 _RIVALS = (
     {"bank", "fed-bank"},
     {"ddl", "rewrites", "definitions"},
@@ -513,9 +518,9 @@ _RIVALS = (
     {"slot", "subscriber", "moments"},
     {"once", "moments"},
 )
-"""These have tables of the same name, or keep what another expects to be collected."""
+"""Mutually exclusive workloads. They share table names, or one retains data that another expects to be collected."""
 
 
 def clash(names: Sequence[str]) -> bool:
-    """Whether some workloads cannot run at once."""
+    """Whether any of these workloads cannot run together."""
     return len(set(names)) < len(names) or any(len(rivals.intersection(names)) > 1 for rivals in _RIVALS)

@@ -1,6 +1,6 @@
-"""Transactions that collide under a constraint, at all levels. No snapshot may have rows that break it.
+"""Runs transactions that conflict on a constraint, at all isolation levels. No snapshot may violate the constraint.
 
-Each stays open for a while, so that others meet its locks, or their loss.
+Each transaction stays open for a while, so that others encounter its locks, or the loss of those locks.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ TIMINGS = {"bookings": "", "late_bookings": "DEFERRABLE INITIALLY DEFERRED"}
 
 @dataclass
 class Constrained:
-    """The workload of one kind of constraint."""
+    """The workload for one kind of constraint."""
 
     schema: Sequence[str]
     draw: Callable[[Random, count[int]], list[str]]
-    """Makes the statements of a transaction, with ids that no row has had."""
+    """Generates the statements of a transaction, using fresh ids."""
     violations: Sequence[str]
-    """The SQLSTATEs by which the constraint refuses them."""
+    """The SQLSTATEs with which the constraint rejects them."""
     searches: Mapping[str, str]
-    """Queries that must find nothing, by the message for a row that they find."""
+    """Queries that must return no rows, keyed by the message to report for a row that they return."""
     ids: count[int] = field(default_factory=partial(count, PLACES + 1))
     wrong: list[str] = field(default_factory=list)
 
     async def prepare(self, session: Session) -> None:
-        """Make the tables."""
+        """Create the tables."""
         for statement in self.schema:
             await session.execute(statement)
 
     async def step(self, client: Client) -> None:
-        """One transaction, or a search."""
+        """Run one transaction, or search for violations."""
         await client.attempt(self.judge if client.random.random() < 0.25 else partial(self._change, client.random))
 
     async def _change(self, random: Random, session: Session) -> None:
@@ -56,14 +56,14 @@ class Constrained:
         await succeeds(session, "COMMIT", *self.violations)
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies that readers saw, and those of the present state."""
+        """Return the anomalies that readers saw, and those in the current state."""
         for message, query in self.searches.items():
             self.wrong += [message.format(*row) for row in await rows_of(session, query)]
         return self.wrong
 
 
 def queue() -> Constrained:
-    """An ordered list with its places in a deferrable UNIQUE column. Swaps and shifts have duplicates on their way."""
+    """Return an ordered list with a deferrable UNIQUE position. Swaps and shifts create temporary duplicates."""
 
     def draw(random: Random, ids: count[int]) -> list[str]:
         first, second = random.randint(1, PLACES), random.randint(1, PLACES)
@@ -85,7 +85,7 @@ def queue() -> Constrained:
 
 
 def families() -> Constrained:
-    """Parents and their children come and go, under a foreign key and a unique name."""
+    """Return a workload that inserts and deletes parents and children, under a foreign key and a unique name."""
 
     def draw(random: Random, ids: count[int]) -> list[str]:
         parent = random.randrange(PARENTS)
@@ -109,7 +109,7 @@ def families() -> Constrained:
 
 
 def bookings() -> Constrained:
-    """Rooms are booked under exclusion constraints, one of them deferred. A savepoint takes some changes back."""
+    """Return room bookings under exclusion constraints, one of them deferred. Savepoints roll back some changes."""
 
     def draw(random: Random, ids: count[int]) -> list[str]:
         table = random.choice(list(TIMINGS))

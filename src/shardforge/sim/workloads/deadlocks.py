@@ -1,4 +1,4 @@
-"""Transactions of several nodes that take rows, tables and advisory locks in any order, beside others that keep one."""
+"""Runs transactions on several nodes that take row, table and advisory locks, in random or in fixed order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.sql.session.session import Session
 ROWS = 4
 THINKING_SECONDS = 0.05
 PATIENCE_SECONDS = 45.0
-"""No fault keeps a transaction waiting for so long."""
+"""The timeout for a transaction. No fault can make one wait this long."""
 _OTHER_LOCKS = (
     "LOCK TABLE crossing IN SHARE MODE",
     "SELECT true FROM pg_advisory_xact_lock(40)",
@@ -21,7 +21,7 @@ _OTHER_LOCKS = (
 
 
 class Deadlocks:
-    """Every deadlock ends, its victim leaves nothing behind, and transactions that lock in order are never victims."""
+    """Every deadlock must be resolved, its victim must leave no changes, and ordered lockers must never be victims."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
@@ -29,13 +29,13 @@ class Deadlocks:
         """The increments by table, row and outcome."""
 
     async def prepare(self, session: Session) -> None:
-        """Make counters at zero: `crossing` is locked in any order, and `orderly` by rising ids."""
+        """Create counters set to zero. `crossing` is locked in any order, and `orderly` in ascending id order."""
         for table in ("crossing", "orderly"):
             await session.execute(f"CREATE TABLE IF NOT EXISTS {table} (id int PRIMARY KEY, n int)")
             await session.execute(f"INSERT INTO {table} SELECT generate_series(0, {ROWS}), 0 ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Add one to two or three counters."""
+        """Increment two or three counters."""
         random, loop = client.random, asyncio.get_running_loop()
         table, rows = "crossing", random.sample(range(ROWS), random.randint(2, 3))
         if random.random() < 0.4:
@@ -63,7 +63,7 @@ class Deadlocks:
         self._added.update((table, row, answer.outcome) for row in rows)
 
     async def judge(self, session: Session) -> list[str]:
-        """Each counter has the increments that were acknowledged, and none that was refused."""
+        """Check that each counter includes all acknowledged increments and no rejected ones."""
         wrong = list(self._wrong)
         for table in ("crossing", "orderly"):
             for row, count in await rows_of(session, f"SELECT id, n FROM {table}"):

@@ -1,6 +1,6 @@
-"""DDL that locks no reader out, beside readers and writers whose answers are checked (rule R9).
+"""Runs DDL that does not block readers, concurrently with readers and writers whose results are checked (rule R9).
 
-Each change of a definition also changes rows in its transaction. Whoever sees the rows must see the definition.
+Each DDL transaction also changes rows. Any session that sees those rows must also see the new definition.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from shardforge.sim.clients import LEVELS, Client, rows_of, succeeds
 from shardforge.sql.session.session import Session
 
 STAY_SECONDS: Final = 0.1
-"""A login stays so long, to see whether its database does."""
+"""How long a session stays connected, to check that its database is not dropped under it."""
 LONG_SECONDS: Final = 8.0
-"""The time limit of a session that lasts while others come and go."""
+"""The timeout for a session that stays open while others start and finish."""
 ITEMS: Final = 8
 USERS: Final = 3
 PAUSE_SECONDS: Final = 3.0
-"""Each change makes all nodes plan their statements again, which costs far more than a commit."""
+"""The maximum pause between changes. Each makes all nodes replan statements, which costs far more than a commit."""
 COMMIT_SECONDS: Final = 0.02
 
 
 class Kind(NamedTuple):
-    """An object whose definition holds a rising number, which a row of `versions` holds too."""
+    """A kind of object whose definition contains an increasing number, which is also stored in `versions`."""
 
     change: Sequence[str]
-    """The statements that make it `{n}`; the number before is `{m}`."""
+    """The statements that set the number to `{n}`. The previous number is `{m}`."""
     probe: str
-    """An expression for the definition's number."""
+    """An expression that returns the number in the definition."""
 
 
 KINDS: Final = {
@@ -90,7 +90,7 @@ _MOVES: Final = {
         "WITH old AS (DELETE FROM kin RETURNING touched) INSERT INTO kin_{n} SELECT {n}, touched FROM old",
     ),
 }
-"""The only row of a table goes to a new part of it."""
+"""Statements that move a table's only row to a new partition or child table."""
 _PARTINGS: Final = {
     "parts": "ALTER TABLE parts DETACH PARTITION parts_{m}",
     "kin": "ALTER TABLE kin_{m} NO INHERIT kin",
@@ -109,19 +109,19 @@ _USES: Final = (
 
 
 class Definitions:
-    """Few changes of small objects, and uses only while they commit. That keeps a run short."""
+    """Changes small objects infrequently, and uses them only while a change commits, which keeps a run short."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """All objects in one transaction, and a second database."""
+        """Create all objects in one transaction, and a second database."""
         if (await rows_of(session, "SELECT to_regclass('versions') IS NULL"))[0][0]:
             await _transaction(_OBJECTS, session)
         await _renew_database(session)
 
     async def step(self, client: Client) -> None:
-        """One change, with other sessions beside it."""
+        """Run one change, with concurrent sessions that use the object."""
         await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS))
         chance = client.random.random()
         if chance < 0.2:
@@ -136,7 +136,7 @@ class Definitions:
             await asyncio.gather(*users)
 
     async def _use_beside(self, client: Client, kind: str, committing: asyncio.Event) -> None:
-        """Use an object at about the moment in which its change is committed."""
+        """Use an object at about the time that its change commits."""
         random = client.random
         await committing.wait()
         await asyncio.sleep(random.uniform(0, COMMIT_SECONDS))
@@ -144,7 +144,7 @@ class Definitions:
         await client.attempt(partial(_at_level, random.choice([*LEVELS, "", ""]), work))
 
     async def judge(self, session: Session) -> list[str]:
-        """The wrong answers so far, and those of the final state."""
+        """Return the wrong results seen so far, and those in the final state."""
         for kind in KINDS:
             await self._probe(kind, session)
         for table in _MOVES:
@@ -163,7 +163,9 @@ class Definitions:
             self.wrong.append(f"an old catalog: {statement.format(table)} has found {found}")
 
     async def _share_snapshot(self, client: Client) -> None:
-        """One session keeps a snapshot, a second gives a table new keys, and a third imports the snapshot."""
+        """Export a snapshot in one session, rebuild a table or index in a second, and import the snapshot in
+        a third.
+        """
         exported: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         over = asyncio.Event()
 
@@ -193,7 +195,7 @@ class Definitions:
     async def _log_in(self, client: Client) -> None:
         async def stay(session: Session) -> None:
             if (await rows_of(session, "SELECT pg_is_in_recovery()"))[0][0]:
-                return  # a node without a majority shows the past
+                return  # a node without a majority serves stale data
             query = "SELECT oid::int FROM pg_database WHERE datname = current_database()"
             try:
                 first = await rows_of(session, query)
@@ -216,7 +218,7 @@ async def _transaction(statements: Sequence[str], session: Session) -> None:
 
 
 async def _at_level(level: str, work: Callable[[Session], Awaitable[None]], session: Session) -> None:
-    """Without a level, the work is outside a block."""
+    """Run `work` at an isolation level, or outside a transaction block if `level` is empty."""
     if level:
         await session.execute(f"BEGIN ISOLATION LEVEL {level}")
     await work(session)

@@ -1,8 +1,8 @@
-"""Readers on followers beside writers and DDL: what they see is whole, never goes back, and is as new as was promised.
+"""Runs follower reads alongside writes and DDL. Reads must be consistent, monotonic, and within their staleness bound.
 
-Every transfer between accounts appends its name to a list in the same transaction, so a reader's state tells how far
-it is (`pasts.py` judges that). A table of few rows is replaced again and again, each time in one transaction: it
-never has more or fewer of them.
+Each transfer between accounts appends its name to a list in the same transaction, so a read shows how recent its state
+is (`pasts.py` checks that). A small table is replaced repeatedly, each time in one transaction, so its row count must
+never change.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ REPLACED_ROWS = 5
 READS = 4
 PAUSE_SECONDS = (0.0, 0.6)
 LONG_PAUSE_SECONDS = (0.0, 4.0)
-"""Longer than versions are kept."""
+"""Longer than the retention period of old versions."""
 STALE_SECONDS = MAX_STALENESS_MS / 1000 * (1 + 2 * DRIFT_MAX)
 
 _AGES = {"strong": 0.0, "bounded": STALE_SECONDS, "eventual": None}
@@ -33,7 +33,7 @@ _STATE = (
 
 
 class Followed:
-    """The bank, read on followers."""
+    """A bank workload that is read on followers."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
@@ -42,7 +42,7 @@ class Followed:
         self._given = count(1)
 
     async def prepare(self, session: Session) -> None:
-        """Accounts, the list, and the table that is replaced."""
+        """Create the accounts, the list, and the table that is replaced."""
         for table in (
             "followed_accounts (id int PRIMARY KEY, balance int NOT NULL)",
             "moves (id int PRIMARY KEY, names text NOT NULL)",
@@ -57,12 +57,12 @@ class Followed:
         await session.execute(f"INSERT INTO replaced SELECT generate_series(1, {REPLACED_ROWS}) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """A transfer, a table replaced, or reads on a follower."""
+        """Run a transfer, replace the table, or read on a follower."""
         chance = client.random.random()
         if chance < 0.4:
             await self._move(client)
         elif chance < 0.5:
-            if client.number == 0:  # whoever waits for a table that is dropped finds it gone
+            if client.number == 0:  # a session that waited for a dropped table would find it gone
                 await client.attempt(self._replace)
         elif chance < 0.9:
             level = client.random.choice(("bounded", "eventual"))
@@ -90,7 +90,7 @@ class Followed:
         )
         names = _names(text)
         await session.execute("COMMIT")
-        # What a lost leader shows is believed by nobody before it is committed.
+        # A read from a deposed leader is not trusted until its transaction commits.
         self._looks.append(Look(names[:-1], began, _AGES["strong"]))
         return len(names)
 
@@ -107,7 +107,7 @@ class Followed:
     # ---- what readers see ------------------------------------------------------------------------
 
     async def _watch(self, session: Session, client: Client, level: str) -> bool:
-        """Several statements of one session, each at a timestamp of its own."""
+        """Run several statements in one session, each at its own timestamp."""
         seen = 0
         for _ in range(READS):
             number = len(await self._look(session, level))
@@ -118,7 +118,7 @@ class Followed:
         return True
 
     async def _watch_long(self, session: Session, client: Client) -> bool:
-        """One state, looked at for longer than old versions are kept."""
+        """Read one snapshot for longer than the retention period of old versions."""
         await session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         first = await self._look(session, "bounded")
         if not first:
@@ -138,7 +138,7 @@ class Followed:
         except QueryError as error:
             if error.sqlstate != "42P01":
                 raise
-            text, total, replaced = None, None, None  # before the beginning
+            text, total, replaced = None, None, None  # the tables did not exist yet
         names = _names(text or "")
         if names and (total, replaced) != (ACCOUNTS * OPENING_BALANCE, REPLACED_ROWS):
             self.wrong.append(f"after {len(names)} moves: {total} in all, and {replaced} rows")
@@ -146,7 +146,7 @@ class Followed:
         return names
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies that readers saw, and those of the final state."""
+        """Return the anomalies that readers saw, and those in the final state."""
         kept = await self._look(session, "strong")
         may_lose = session.instance.config.replication.async_replication
         return self.wrong + wrong_pasts(self._acknowledged, self._looks, kept, may_lose=may_lose)

@@ -1,4 +1,4 @@
-"""Sessions that hold an advisory lock for a while, and have a temporary table and a statement of PREPARE meanwhile."""
+"""Runs sessions that hold an advisory lock for a while, along with a temporary table and a prepared statement."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ LOCKS = 2
 LOOKS_MAX = 12
 PAUSE_SECONDS_MAX = 0.3
 REST_SECONDS_MAX = 1.0
-"""Between two sessions. A lock has to be free now and then, or nobody could claim it wrongly."""
+"""The maximum pause between sessions. A lock must sometimes be free, or it could never be claimed incorrectly."""
 SECONDS = 20.0
-"""A client waits so long: its session may reach the next leader late."""
+"""The client timeout. It is long because a session can be slow to reach a new leader."""
 
 
 @dataclass(slots=True)
@@ -29,20 +29,20 @@ class Holder:
 
 
 class Holders:
-    """A lock's holder writes its own number beside it, and finds that number there until it gives the lock back."""
+    """A lock's holder writes its own number to the lock's row, and must find it there until it releases the lock."""
 
     def __init__(self) -> None:
         self._sessions = 0
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """A row for each lock, and a table that the temporary ones hide."""
+        """Create a row for each lock, and a table that the temporary tables shadow."""
         await session.execute("CREATE TABLE IF NOT EXISTS guarded (id int PRIMARY KEY, holder int)")
         await session.execute("CREATE TABLE IF NOT EXISTS own (id int PRIMARY KEY, holder int)")
         await session.execute(f"INSERT INTO guarded SELECT generate_series(1, {LOCKS}), 0 ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """One session from its beginning to its end."""
+        """Run one session from start to finish."""
         self._sessions += 1
         holder = Holder(self._sessions, client.random.randint(1, LOCKS), client.random.randint(1, LOOKS_MAX))
         await client.visit(lambda session: self._hold(client, session, holder), SECONDS)
@@ -68,12 +68,12 @@ class Holders:
             self._wrong.append(f"session {number} has lost lock {lock}, and was not told")
 
     async def judge(self, session: Session) -> list[str]:
-        """No two sessions had a lock at once, and none went on without what it had."""
+        """Check that no two sessions held a lock at once, and that none continued after losing its state."""
         return self._wrong
 
 
 async def _seen(session: Session, sql: str) -> list[tuple[Any, ...]] | None:
-    """None: the statement has failed with its leader, and the session goes on."""
+    """Run a query. Returns None if it failed because of a leader failure that the session survives."""
     try:
         return await rows_of(session, sql)
     except DatabaseError as error:

@@ -1,6 +1,6 @@
-"""A client imports random rows into a table of random columns, and then migrates it, while the others read.
+"""Imports random rows into a table with random columns and then runs DDL on it, while other clients read.
 
-It knows the rows that it has sent, and must find exactly these after each statement, in a block or outside.
+After each statement, inside or outside a transaction block, the importing client must find exactly the rows it sent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PAUSE_SECONDS_MAX: Final = 1.0
 
 
 class Kind(NamedTuple):
-    """A type, values as it prints them, and their binary form. `method`: the index that suits it."""
+    """A type, sample values in its output format, their binary encoder, and the index `method` for the type."""
 
     name: str
     values: Sequence[str]
@@ -65,7 +65,7 @@ KINDS: Final = (
     Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), method="gin"),
 )
 _WITHOUT_ORDER: Final = ("point", "box", "circle", "polygon")
-"""The column `b` gets a btree index, so it has none of these types."""
+"""The types that column `b` cannot have, because it gets a btree index."""
 DEFAULTS: Final = {
     "serial": "drawn",
     "bigint GENERATED ALWAYS AS IDENTITY (INCREMENT 3)": "(drawn + 2) / 3.0",
@@ -75,7 +75,7 @@ DEFAULTS: Final = {
     "int GENERATED ALWAYS AS (id * 2) STORED": "drawn / 2.0",
     "text DEFAULT upper('x')": "id * (drawn = 'X')::int",
 }
-"""A column that no COPY names, and an expression of it that gives rising whole numbers above 0."""
+"""Definitions for a column that COPY omits, each with an expression that yields increasing positive integers."""
 LAYOUTS: Final = (
     ")",
     ", PRIMARY KEY (id))",
@@ -106,7 +106,7 @@ MIGRATIONS: Final = {
     "ALTER TABLE {t} ADD FOREIGN KEY (id) REFERENCES shelf": "23503",
     "ALTER TABLE {t} ALTER n TYPE int USING 1 / (id - 5)": "22012",
 }
-"""Statements that leave the rows' texts as they are, each with the SQLSTATE by which it must fail, if any."""
+"""Statements that leave the rows' text unchanged, each with the SQLSTATE that it must fail with, if any."""
 _SCHEMA: Final = (
     "CREATE TYPE mood AS ENUM ('sad', 'glad')",
     "CREATE TYPE labelled AS (n int, t text)",
@@ -121,7 +121,7 @@ Row = tuple[str | None, ...]
 
 
 class Imports:
-    """Each import has a table of its own, which stays for a while, so that backups and checks meet it."""
+    """Each import uses its own table, which is kept for a while so that backups and checks include it."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
@@ -132,12 +132,12 @@ class Imports:
         self._work_begins = Signal()
 
     async def prepare(self, session: Session) -> None:
-        """The objects that the tables use."""
+        """Create the objects that the tables use."""
         if await rows_of(session, "SELECT to_regclass('shelf') IS NULL") == [(True,)]:
             await execute_all(("BEGIN", *_SCHEMA, "COMMIT"), session)
 
     async def step(self, client: Client) -> None:
-        """The first client imports. Readers would cost most of a run, so they come only amid its statements."""
+        """The first client imports. The others read only during its statements, or they would dominate the run time."""
         if client.number:
             if self._is_working or await self._work_begins.wait(PAUSE_SECONDS_MAX):
                 await client.attempt(partial(self._read, client.random))
@@ -215,7 +215,7 @@ class Imports:
         self._is_proven = True
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies so far. If the faults have let no import end, one does now."""
+        """Return the anomalies so far. If faults prevented every import from finishing, run one now."""
         while not self._is_proven:
             await self._import(f"import_{(number := next(self._numbers))}", Random(number), session)
             await session.execute("ROLLBACK")

@@ -1,4 +1,4 @@
-"""A job queue whose workers claim by SKIP LOCKED."""
+"""Runs a job queue whose workers claim jobs with SKIP LOCKED."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ _CLAIM = "UPDATE jobs SET claims = claims + 1, claim = $2::int WHERE id"
 
 @dataclass(slots=True)
 class Claim:
-    """One try of a worker, as that worker knows it."""
+    """One claim attempt, as seen by its worker."""
 
     jobs: list[int] = field(default_factory=list)
     outcome: str = "unknown"
 
 
 class Jobs:
-    """Each job is claimed once, and a worker that is alone skips none."""
+    """Each job must be claimed only once, and a worker without competitors must skip no job."""
 
     def __init__(self) -> None:
         self.claims: list[Claim] = []
         self._jobs = 0
 
     async def prepare(self, session: Session) -> None:
-        """An empty queue. Neighbours share a shard, so a claim mostly has several candidates there."""
+        """Create an empty queue. Adjacent ids share a shard, so a claim usually has several candidates there."""
         await session.execute(
             "CREATE TABLE IF NOT EXISTS jobs (id int PRIMARY KEY, claims int DEFAULT 0, claim int)"
             " WITH (sharding = 'range')"
         )
 
     async def step(self, client: Client) -> None:
-        """Add some jobs, or claim some: in a block, or by one statement."""
+        """Add some jobs, or claim some in a transaction block or in a single statement."""
         chance = client.random.random()
         if chance < 0.4:
             self._jobs += JOBS_AT_ONCE
@@ -54,7 +54,7 @@ class Jobs:
         claim.jobs, claim.outcome = answer.value or [], answer.outcome
 
     async def judge(self, session: Session) -> list[str]:
-        """Compare the jobs with what the workers were told, and let a lone worker take those that are left."""
+        """Compare the jobs with the workers' results, and check that a single worker gets the remaining jobs."""
         jobs = await rows_of(session, "SELECT id, claims, claim FROM jobs ORDER BY id")
         wrong = [f"job {job} was claimed {claims} times" for job, claims, _ in jobs if claims > 1]
         for number, claim in enumerate(self.claims):

@@ -1,4 +1,4 @@
-"""A table without a key, whose writers lock no row, and auditors who lock it whole."""
+"""Runs writers that take no row locks on a table without a key, and auditors that lock the whole table."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ THINKING_SECONDS = 0.08
 
 @dataclass
 class _Booking:
-    """Two rows of one transaction."""
+    """The two rows that one transaction inserts."""
 
     written: int = 0
-    """The rank at which its first INSERT was answered."""
+    """The position in the event order at which its first INSERT returned."""
     outcome: str = "unknown"
 
 
 class Ledger:
-    """An auditor's lock waits for every transaction that has written, and nothing is committed while it is held."""
+    """An auditor's lock must wait for every transaction that has written, and nothing may commit while it is held."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
         self._bookings: list[_Booking] = []
         self._audits: list[tuple[int, set[int]]] = []
-        """The rank at which the lock was asked for, and the bookings that were seen under it."""
+        """For each audit, the event position at which it requested the lock, and the bookings that it saw."""
 
     async def prepare(self, session: Session) -> None:
-        """A table without rows."""
+        """Create an empty table."""
         await session.execute("CREATE TABLE IF NOT EXISTS ledger (booking int, amount int)")
 
     async def step(self, client: Client) -> None:
-        """A booking, or an audit."""
+        """Run a booking or an audit."""
         thinking = client.random.uniform(0, THINKING_SECONDS)
         if client.random.random() < 0.15:
             audit = (await client.attempt(lambda session: self._audit(session, client, thinking))).value
@@ -72,7 +72,7 @@ class Ledger:
         return {row[0] for row in found}
 
     async def judge(self, session: Session) -> list[str]:
-        """Check that each acknowledged booking is there, and was seen by every auditor who came after its first row."""
+        """Check that each acknowledged booking exists, and was seen by every audit that started after its first row."""
         there = await self._booked(session)
         for number, booking in enumerate(self._bookings):
             if booking.outcome != "unknown" and (number in there) != (booking.outcome == "ok"):

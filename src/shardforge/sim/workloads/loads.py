@@ -1,4 +1,4 @@
-"""COPY of batches into a table that others change and read: each batch is there whole or not at all."""
+"""Loads batches with COPY into a table that other clients update and read. Each batch must be atomic."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ LOOK: Final = "SELECT batch, count(*), min(changes), max(changes) FROM loads GRO
 
 
 def _lines(batch: int, again: int) -> bytes:
-    """A batch. Its last row has the unique key of the batch `again`, which may be there."""
+    """Return a batch's COPY data. Its last row has a unique key of the batch `again`, which may already exist."""
     keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
     return "".join(f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)).encode()
 
 
 class Loads:
-    """Batches of rows with a primary key, a unique key and an index."""
+    """Loads batches into a table with a primary key, a unique key and an index."""
 
     def __init__(self) -> None:
         self.copies: list[Operation] = []
         self.wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """The table, with a row: what comes into an empty one needs no locks."""
+        """Create the table with one row, because a load into an empty table needs no locks."""
         await session.execute(
             "CREATE TABLE IF NOT EXISTS loads"
             " (batch int, place int, n int UNIQUE, changes int DEFAULT 0, PRIMARY KEY (batch, place))"
@@ -36,7 +36,7 @@ class Loads:
         await session.execute("INSERT INTO loads VALUES (-1, 0, -1) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Copy a batch, change all rows of one, or look at all."""
+        """Copy a batch, update all rows of a batch, or read all batches."""
         chance = client.random.random()
         if chance < 0.4:
             operation = Operation("write", 0, len(self.copies), client.rank())
@@ -54,7 +54,7 @@ class Loads:
             self._check(found.value or [], began if found.ok else 0)
 
     def _check(self, found: list[tuple[int, int, int, int]], began: float) -> None:
-        """Check the rows of a reader that began at `began` in the order of events; 0: it was told nothing."""
+        """Check the rows of a read that started at event position `began`. It is 0 if the read returned no result."""
         there = {batch for batch, *_ in found}
         for batch, count, least, most in found:
             if batch >= 0 and (count, least) != (ROWS, most):
@@ -66,7 +66,7 @@ class Loads:
                 self.wrong.append(f"batch {copy.value} was refused and seen")
 
     async def judge(self, session: Session) -> list[str]:
-        """As anybody sees them; and one row of each by its unique key, which no two have."""
+        """Check the final batches, the uniqueness of their keys, and a lookup of one row per batch by unique key."""
         after = max((copy.ended for copy in self.copies), default=0) + 1
         found = await rows_of(session, LOOK)
         self._check(found, after)

@@ -1,7 +1,8 @@
-"""Stale reads and now(), checked against the true time, and everything else that the cluster keeps for a time.
+"""Checks historical reads and now() against the true time, and checks the expiry of data that the cluster retains.
 
-Each commit raises a counter and has a commit key. A replication slot keeps all versions. At the end neither a key nor
-the slot may have expired. Once the slot is dropped, old versions and keys must be collected when their time has come.
+Each commit increments a counter and has a commit key. A replication slot retains all versions. At the end, neither the
+commit keys nor the slot may have expired. Once the slot is dropped, old versions and commit keys must be garbage
+collected when they are due.
 """
 
 from __future__ import annotations
@@ -21,17 +22,17 @@ from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
 READS = 0.4
 BACK_US_MAX = 15_000_000
 COLLECTED_SECONDS = 30.0
-"""By then garbage is collected, also if a node has to be declared dead first."""
+"""The deadline for garbage collection, allowing for a node to be declared dead first."""
 TICK_SECONDS = 0.25
 
 
 def as_time(time_us: int) -> datetime:
-    """A time in microseconds since 1970, as clients name it."""
+    """Convert microseconds since 1970 to a datetime."""
     return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_us)
 
 
 class Moments:
-    """Commits, and reads as of moments of the last seconds."""
+    """Runs commits, and reads as of times within the last few seconds."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
@@ -40,14 +41,14 @@ class Moments:
         self._judged_at: float | None = None
 
     async def prepare(self, session: Session) -> None:
-        """The counter and the slot."""
+        """Create the counter and the slot."""
         await session.execute("CREATE TABLE IF NOT EXISTS ticks (id int PRIMARY KEY, n int NOT NULL)")
         await session.execute("INSERT INTO ticks VALUES (1, 0) ON CONFLICT DO NOTHING")
         if not await all_slots(session.coordinator):
             await session.execute("SELECT pg_create_logical_replication_slot('kept', 'pgoutput')")
 
     async def step(self, client: Client) -> None:
-        """A commit, or a read."""
+        """Run a commit or a historical read."""
         time = client.time
         began_us = time.now_us()
         first_us = max(self._steps[0].answered_us + MARGIN_US, began_us - BACK_US_MAX) if self._steps else began_us
@@ -75,14 +76,14 @@ class Moments:
         try:
             [(number,)] = await rows_of(session, "SELECT coalesce(max(n), 0) FROM ticks")
         except DatabaseError as error:
-            # By a wrong time, the moment may be in the future, or before the table was made.
+            # If the cluster's time is wrong, the requested time can be in its future or before the table was created.
             if error.sqlstate not in ("22023", "0A000") or not client.time.misled:
                 raise
         else:
             self._wrong += client.time.wrong_state(self._steps, moment_us, number)
 
     async def judge(self, session: Session) -> list[str]:
-        """Nothing has expired early, and nothing stays for long."""
+        """Check that nothing expired early, and that expired data is collected soon."""
         coordinator, loop = session.coordinator, asyncio.get_running_loop()
         keys = CommitKeyCollector(coordinator)
         if removed := await keys.collect(RETENTION_US):

@@ -1,4 +1,4 @@
-"""Counters whose changes are notified, and listeners at all nodes that must hear them in commit order."""
+"""Sends a notification for each counter change. Listeners on all nodes must receive them in commit order."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from shardforge.sql.session.shared.commit_order import HOLD_SECONDS
 
 COUNTERS = 2
 LISTENS = 0.2
-"""The share of steps that listen."""
+"""The fraction of steps that listen."""
 LISTEN_SECONDS_MAX = 0.4
 POLL_SECONDS = 0.02
 
 
 class Event(NamedTuple):
-    """A counter's value. An `echo` other than 0 names a transaction that has only locked the counter."""
+    """A counter's value. A nonzero `echo` identifies a transaction that only locked the counter."""
 
     counter: int
     value: int
@@ -28,7 +28,7 @@ class Event(NamedTuple):
 
 
 class _Listener:
-    """One session's notifications, from its LISTEN on."""
+    """The notifications that one session has received since its LISTEN."""
 
     def __init__(self) -> None:
         self.heard: list[Event] = []
@@ -38,12 +38,12 @@ class _Listener:
         """Do nothing, because the session is polled."""
 
     def end(self, error: QueryError) -> None:
-        """Note that the node has ended the session."""
+        """Record that the node has terminated the session."""
         self.is_ended = True
 
 
 class Notifications:
-    """A row lock orders the commits of each counter. Each counter has a channel."""
+    """Each counter has its own channel, and a row lock orders its commits."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
@@ -51,14 +51,14 @@ class Notifications:
         self._echoes = count(1)
 
     async def prepare(self, session: Session) -> None:
-        """Counters at zero."""
+        """Create the counters, set to zero."""
         await session.execute("CREATE TABLE IF NOT EXISTS prices (id int PRIMARY KEY, n int NOT NULL)")
         await session.execute(
             f"INSERT INTO prices SELECT id, 0 FROM generate_series(1, {COUNTERS}) id ON CONFLICT DO NOTHING"
         )
 
     async def step(self, client: Client) -> None:
-        """Listen for a while, or notify: with or without a write, and with or without a connection."""
+        """Listen for a while, or send a notification, with or without a write and over either kind of session."""
         if client.random.random() < LISTENS:
             await client.attempt(partial(self._listen, client.random.uniform(0, LISTEN_SECONDS_MAX)))
             return
@@ -82,7 +82,7 @@ class Notifications:
             events = [Event(*map(int, one.payload.split())) for one in session.channels.take()]
             listener.heard += events
             for event in events:
-                # After the longest hold, a notification may pass an undecided commit.
+                # After HOLD_SECONDS, a notification is allowed to overtake an undecided commit.
                 if event.value > known[event.counter] + (not event.echo) and now() < began + HOLD_SECONDS:
                     self._wrong.append(f"a listener that knew {known} has missed what came before {event}")
                 known[event.counter] = max(known[event.counter], event.value)
@@ -91,7 +91,9 @@ class Notifications:
                 self._wrong += [f"{one} is heard, and not seen" for one in events if seen[one.counter] < one.value]
 
     async def judge(self, session: Session) -> list[str]:
-        """Each listener has heard each counter in order, and all have heard the counters in the same order."""
+        """Check that each listener received each counter in order, and that all listeners agree on the
+        overall order.
+        """
         wrong, histories = list(self._wrong), [one.heard for one in self._listeners if one.heard]
         for heard in histories:
             for counter in range(1, COUNTERS + 1):

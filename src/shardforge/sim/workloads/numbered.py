@@ -1,4 +1,4 @@
-"""Readers that go on from the xmin of their last snapshot. Neither may miss a committed row."""
+"""Runs two kinds of reader that resume from the xmin of their last snapshot. Neither may miss a committed row."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHANGED: Final = "SELECT id, n, xmin::text::bigint >= $1::bigint AND age(xmin) <
 
 
 async def _read_anywhere(client: Client, read: Callable[[Session], Awaitable[None]]) -> None:
-    """Read at any node, or at a follower. Snapshots are refused until an upgrade is over."""
+    """Read on any node or on a follower. The snapshot functions are rejected until an upgrade is complete."""
     if client.random.random() < 0.25:  # a follower may not have the table yet
         await client.read_at_follower(lambda session: ends_well(read(session), "55000", "42P01"), "eventual")
     else:
@@ -27,24 +27,24 @@ async def _read_anywhere(client: Client, read: Callable[[Session], Awaitable[Non
 
 
 class Outbox:
-    """Messages carry their transactions' numbers. A relay takes those below its snapshot's xmin."""
+    """Messages store their transaction IDs, and a relay reads those below its snapshot's xmin."""
 
     def __init__(self) -> None:
         self._sent = 0
         self._numbers: dict[int, int] = {}
-        """The number that each message's client was told."""
+        """The transaction ID that was returned to each message's client."""
         self._position = 0
         self._polls: list[tuple[int, int, set[int]]] = []
         self._statuses: list[tuple[int, str | None]] = []
 
     async def prepare(self, session: Session) -> None:
-        """An empty outbox."""
+        """Create an empty outbox."""
         await session.execute(
             "CREATE TABLE IF NOT EXISTS outbox (id int PRIMARY KEY, tx bigint DEFAULT txid_current())"
         )
 
     async def step(self, client: Client) -> None:
-        """Send a message, relay some, or ask what has become of a recent one."""
+        """Send a message, relay some, or query the status of a recent message's transaction."""
         chance = client.random.random()
         if chance < 0.5 or not self._numbers:
             self._sent += 1
@@ -71,7 +71,7 @@ class Outbox:
         self._statuses.append((message, status))
 
     async def judge(self, session: Session) -> list[str]:
-        """Each poll has had all messages of its range, each status was true, and the relay comes to the end."""
+        """Check that each poll saw all messages in its range, each status was correct, and the relay catches up."""
         wrong = []
         for _ in range(PROGRESS_SECONDS):
             await ends_well(self._poll(session), "55000")
@@ -93,7 +93,10 @@ class Outbox:
 
 
 class Warehouse:
-    """Rows count their changes. A copy takes them by their xmin, and editors lock optimistically by it."""
+    """Rows count their updates.
+
+    An incremental copy selects them by xmin, and editors use xmin for optimistic locking.
+    """
 
     def __init__(self) -> None:
         self._mark = 0
@@ -101,12 +104,12 @@ class Warehouse:
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """Rows without changes."""
+        """Create the rows, with their counts at zero."""
         await session.execute("CREATE TABLE IF NOT EXISTS stock (id int PRIMARY KEY, n int DEFAULT 0)")
         await session.execute(f"INSERT INTO stock SELECT generate_series(1, {ROWS}) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Copy, edit, change rows without asking for any number, or rewrite the table."""
+        """Copy, edit, update rows without requesting a transaction ID, or rewrite the table."""
         chance, row = client.random.random(), client.random.randint(1, ROWS)
         if chance < 0.3:
             await _read_anywhere(client, self._synchronize)
@@ -126,7 +129,7 @@ class Warehouse:
         self._mark, self._copy = mark, {row: n for row, n, _ in rows}
 
     async def _edit(self, client: Client, row: int, session: Session) -> None:
-        """Read a row at an aging snapshot, and change it twice, each time by the xmin that was last heard."""
+        """Read a row from an old snapshot, then update it twice, each time conditional on the last xmin seen."""
         think = partial(client.random.uniform, 0, THINKING_SECONDS)
         await execute_all(["BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT count(*) FROM stock"], session)
         await asyncio.sleep(think())
@@ -145,6 +148,6 @@ class Warehouse:
             [(n, xmin)] = changed
 
     async def judge(self, session: Session) -> list[str]:
-        """One more copy."""
+        """Run one last copy, and return the anomalies."""
         await ends_well(self._synchronize(session), "55000")
         return self._wrong

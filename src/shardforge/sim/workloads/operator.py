@@ -1,4 +1,4 @@
-"""An operator sends commands to any node. A fault may fail each one, but none may find anything broken."""
+"""Sends operator commands to random nodes. A command can fail because of a fault, but must find no inconsistency."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ PAUSE_SECONDS_MAX = 6.0
 
 
 class Operator:
-    """The commands that stop no node. Restarts, replacements, splits and merges are among the faults."""
+    """Runs the commands that do not stop a node. Restarts, replacements, splits and merges are injected as faults."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """It has only the tables of other workloads."""
+        """Do nothing. This workload uses the tables of the others."""
 
     async def step(self, client: Client) -> None:
         """Read the metrics and the status, and send one command."""
@@ -61,5 +61,5 @@ class Operator:
             await client.command(choice((MAY_STOP, CHECK_STOP)), None)
 
     async def judge(self, session: Session) -> list[str]:
-        """Check every constraint and index, also those that were restored."""
+        """Check every constraint and index, including those in restored tables."""
         return self._wrong + await truth.broken_constraints(session)

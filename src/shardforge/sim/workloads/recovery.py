@@ -1,8 +1,8 @@
-"""A second cluster, with faults of its own, restores everything from the backups of the workload `backup`.
+"""Restores the backups of the `backup` workload in full into a second cluster, which has its own faults.
 
-The restore is interrupted again and again, and at times given up for another moment. Clients of the second cluster must
-see nothing of it, or a committed state. Afterwards that cluster takes writes, and gives out no number twice.
-A copy of the backups with one lost or damaged object must restore the right rows, or fail.
+The restore is interrupted repeatedly, and sometimes abandoned for another recovery point. Clients of the second cluster
+must see either nothing of it or a committed state. Afterwards that cluster must accept writes, and must not allocate
+any number twice. A copy of the backups with one missing or corrupt object must either restore the correct rows or fail.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.session import Session
 
 PATIENCE_SECONDS: Final = 60.0
-"""The judge waits for an abandoned restore to be removed only if a limit makes that take less."""
+"""The final check waits for an abandoned restore to be removed only if a small limit makes that faster than this."""
 DAMAGED_COPIES: Final = 4
 _NAME: Final = "everything"
 _SCHEMA: Final = (
@@ -50,17 +50,17 @@ _SCHEMA: Final = (
     "CREATE VIEW grave AS SELECT * FROM audit WHERE is_grave(grade)",
     """INSERT INTO audit (account, grade, findings) SELECT id, 'high', '{"(low,late)"}' FROM moved""",
 )
-"""Objects of the whole cluster, and a table that needs many others."""
+"""Cluster-wide objects, and a table that depends on many other objects."""
 _AUDIT: Final = (
     "SELECT (SELECT count(*) FROM grave), (SELECT count(*) FROM pg_trigger WHERE tgname = 'audited'"
     " AND tgrelid = 'audit'::regclass), (SELECT count(*) FROM pg_policy WHERE polrelid = 'audit'::regclass)"
 )
 _DAMAGE: Final = ("XX001", "58030", "58P01", "22023")
-"""A backup is damaged, unreadable or gone, or none that is left has the moment."""
+"""The SQLSTATEs for a corrupt, unreadable or missing backup, or for a recovery point that no backup covers."""
 
 
 class Recovery(BackedUp):
-    """The second client restores, and the fourth also looks at the second cluster."""
+    """The second client restores, and the fourth also reads from the second cluster."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -68,20 +68,20 @@ class Recovery(BackedUp):
         self._recovered: Timestamp | None = None
         self._may_be_given_up = True
         self._was_given_up = False
-        self._has_last = True  # one restore of the judge is enough
+        self._has_last = True  # one restore in the final check is enough
 
     async def prepare(self, session: Session) -> None:
-        """Also the audit, and a setting."""
+        """Also create the audit objects, and change a setting."""
         await super().prepare(session)
         if await rows_of(session, "SELECT WHERE to_regclass('audit') IS NULL"):
             await execute_all(("BEGIN", *_SCHEMA, "COMMIT"), session)
         await session.execute("ALTER SYSTEM SET backup.keep = '9d'")
 
     async def step(self, client: Client) -> None:
-        """Until the second cluster has everything, the restores go there."""
+        """Restore into the second cluster until that has completed, and then continue as the `backup` workload."""
         remote = self._remote = client.remote
         if client.number == 1 and self._recovered is None:
-            if self._restoring is None:  # an empty cluster may have roles, whose oids the backup needs
+            if self._restoring is None:  # an empty cluster can have roles whose OIDs the backup needs
                 await remote.attempt(lambda session: succeeds(session, "CREATE ROLE keeper", "42710"))
             await self._hurried(client, self._recover(client))
         elif client.number == 3 and client.random.random() < 0.3:
@@ -99,7 +99,7 @@ class Recovery(BackedUp):
 
     async def _bring(self, remote: Client, moment: Timestamp) -> None:
         def note(method: str) -> None:
-            self._may_be_given_up &= method != "finish_restore"  # such a call may succeed without an answer
+            self._may_be_given_up &= method != "finish_restore"  # this call can succeed without a response
 
         await ends_well(restore(asked(remote, note), self._archive, moment, accept=tuple(Omitted)), *FORGOTTEN)
         self._restoring, self._recovered = None, moment
@@ -118,7 +118,7 @@ class Recovery(BackedUp):
         assert self._recovered is not None, "it is restored"
         [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
         await self._remote.insist(partial(self._check_recovered, self._recovered, kept))
-        if any(backup.has(self._recovered) for backup in await self._archive.backups()):  # unless it is pruned
+        if any(backup.has(self._recovered) for backup in await self._archive.backups()):  # unless it was pruned
             self.wrong += await _unnoticed_damage(self._archive, self._recovered, self._remote.random)
             await self._remote.insist(partial(self._restore_audit, self._recovered))
         return await super().judge(session)
@@ -138,12 +138,12 @@ class Recovery(BackedUp):
             self.wrong.append("the second cluster has taken over the schedule of backups")
         self.wrong += await truth.broken_constraints(session) + await truth.unreserved_numbers(session)
         if not self._was_given_up or RESTORE_SECONDS < PATIENCE_SECONDS:
-            while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - nobody tells of it
+            while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - there is no notification
                 await asyncio.sleep(truth.POLL_SECONDS)
             self.wrong += await truth.leftovers(session.instance)
 
     async def _restore_audit(self, moment: Timestamp, session: Session) -> None:
-        """Restore one table once more, at times after the loss of its trigger's function."""
+        """Restore one table again, sometimes after dropping its trigger function."""
         if await rows_of(session, "SELECT WHERE to_regclass('again') IS NULL"):
             if moment % 2:
                 await session.execute("DROP FUNCTION IF EXISTS audited CASCADE")
@@ -160,7 +160,7 @@ async def _pairs_at(archive: Archive, moment: Timestamp) -> list[tuple[bytes, by
 
 
 async def _with_damage(whole: Archive, random: Random) -> tuple[Archive, str]:
-    """A copy in which one object is lost or has a flipped bit, and that object's name."""
+    """Return a copy of the archive with one object missing or with a flipped bit, and that object's name."""
     place, names = MemoryDestination(), sorted(await whole.place.names())
     victim = random.choice([name for name in names if name.endswith((".sfb", "/manifest"))])
     for name in names:
@@ -182,7 +182,7 @@ async def _unnoticed_damage(whole: Archive, moment: Timestamp, random: Random) -
         except DatabaseError as error:
             if error.sqlstate not in _DAMAGE:
                 raise
-            # Nothing tells a backup without a manifest from one that is being made.
+            # A backup without a manifest is indistinguishable from one that is in progress.
             if victim.endswith(".sfb") and not any(one.problem for one in await verify(archive)):
                 wrong.append(f"verify has missed the damage of {victim}, but a restore was told {error!r}")
     return wrong

@@ -1,8 +1,8 @@
-"""A bank that is published: one workload reads its slot, and in the other a second database subscribes to it.
+"""Publishes a bank's tables. One workload reads the replication slot, and the other subscribes from a second database.
 
-Each transfer also adds a row to a table without a key, so a transfer that arrives twice or never shows at the end.
-A third table is emptied and filled again in one transaction. Whoever follows must see the sum of all accounts.
-The reader of the slot also gets an outbox, whose rows never outlive their transactions, and messages.
+Each transfer also adds a row to a table without a key, so a duplicated or lost transfer is visible at the end. A third
+table is truncated and refilled in one transaction. Every consumer must always see the correct sum of all accounts. The
+slot reader also receives emitted messages, and an outbox whose rows never outlive their transactions.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _TABLES = {
     "sent_rounds": "(name int PRIMARY KEY) WITH (sharding = 'range')",
 }
 _NEVER = ("72000", "XX000", "42704")
-"""The errors that no consumer may be told."""
+"""The errors that a consumer must never receive."""
 
 State = dict[str, Counter[tuple[int, ...]]]
 
@@ -71,10 +71,13 @@ class _Published:
         await session.execute("COMMIT")
 
     async def _announce(self, name: int, session: Session) -> None:
-        """Do what else belongs to a transfer."""
+        """Add any further statements to a transfer's transaction."""
 
     def _verdict(self, session: Session, source: State, copy: State) -> list[str]:
-        """Commits that were answered early may be lost after they were sent."""
+        """Return the anomalies.
+
+        With asynchronous replication there are none, because a sent commit can still be lost.
+        """
         differing = [
             f"{table} differs: {source[table] - copy[table]} and {copy[table] - source[table]}"
             for table in _TABLES
@@ -105,9 +108,9 @@ def _has_messages(transfer: int) -> bool:
 
 
 class SlotReader(_Published):
-    """A consumer that comes to any node, reads for a moment, confirms some of it, and leaves without a word.
+    """A consumer that connects to any node, reads briefly, confirms part of what it read, and disconnects abruptly.
 
-    It confirms rows too, may leave amid a transaction, and may come back with the position of its last row.
+    It also confirms individual rows, can disconnect mid-transaction, and can resume from the position of its last row.
     """
 
     def __init__(self) -> None:
@@ -123,14 +126,14 @@ class SlotReader(_Published):
         self._rows: dict[tuple[int, int], tuple[int, bytes]] = {}
         """The position and the message of the row at each commit and offset."""
         self._announced: set[int] = set()
-        """The transfers whose events have to come: they were made at a version that has the journal."""
+        """The transfers whose events must arrive, because they ran at a cluster version that has the journal."""
         self._emitted: dict[int, int] = {}
-        """The transfer of each message outside a transaction, by the position that its writer was told."""
+        """The transfer of each non-transactional message, by the position that was returned to its writer."""
         self._heard: dict[int, int] = {}
-        """The same, as the consumer has got them."""
+        """The same mapping, as received by the consumer."""
 
     async def prepare(self, session: Session) -> None:
-        """The bank, and the slot."""
+        """Create the bank and the slot."""
         await self._publish(session)
         await session.execute("CREATE TABLE IF NOT EXISTS sent_events (name int PRIMARY KEY)")
         if session.catalog.objects.named(Publication, 0, "events") is None:
@@ -150,7 +153,7 @@ class SlotReader(_Published):
             await session.execute(f"DELETE FROM sent_events WHERE name = {-name}")
 
     async def step(self, client: Client) -> None:
-        """The first client reads, and stays away for longer than old versions are kept otherwise."""
+        """The first client reads, and sometimes stays away for longer than the normal retention of old versions."""
         if client.number:
             await self._write(client)
             return
@@ -159,7 +162,7 @@ class SlotReader(_Published):
         await asyncio.sleep(client.random.choice((0, 0, 0, 4)))
 
     async def _read(self, asked: int, patience: float, seconds: float, session: Session) -> None:
-        """Read from a position on, for `seconds`, or until enough new rows have come."""
+        """Read from a position for `seconds`, or until `patience` new rows have arrived."""
         assert session.instance.upstreams is not None, "the node serves"
         above = f"SELECT FROM pg_replication_slots WHERE restart_lsn > '{pgoutput.lsn_text(self._last_row)}'"
         if self._last_row and self._last_commit >= self._position and await rows_of(session, above):
@@ -197,11 +200,11 @@ class SlotReader(_Published):
                         break
             confirmed = max(self._position, self._last_row + 1)
             upstream.send(pgoutput.status(confirmed, confirmed, 0, answer=False))
-            await asyncio.sleep(0.02)  # it is slower than the sender
+            await asyncio.sleep(0.02)  # be slower than the sender
 
     def _hear(self, message: bytes) -> None:
         _, position, _, content = pgoutput.read_emitted(message)
-        if position > self._position:  # so one that comes out of order is missed
+        if position > self._position:  # so an out-of-order message counts as missed
             self._position, self._heard[position] = position, int(content)
 
     def _missed(self) -> list[str]:
@@ -247,23 +250,23 @@ class SlotReader(_Published):
         self._position = position
 
     async def judge(self, session: Session) -> list[str]:
-        """The consumer comes to have what the tables have."""
+        """Check that the consumer's copy converges to the tables."""
         source, end = await _state(session), _now() + CATCH_UP_SECONDS
         self._copy["sent_accounts"] = Counter(self._balances.items())
         while (self._copy != source or self._missed()) and _now() < end:
             before = self._position
             await self._read(before, math.inf, 2, session)
-            if self._position > before:  # where statements are often interrupted, a long backlog takes its time
+            if self._position > before:  # a long backlog is slow to read if statements are often preempted
                 end = _now() + CATCH_UP_SECONDS
         self.wrong += self._missed()
         return self._verdict(session, source, self._copy)
 
 
 class Subscriber(_Published):
-    """A subscription that begins amid the writes and the faults, so that its first copy meets them too."""
+    """Creates a subscription during the writes and faults, so that they also affect its initial copy."""
 
     async def prepare(self, session: Session) -> None:
-        """The bank, and the same tables in another database."""
+        """Create the bank, and the same tables in another database."""
         await self._publish(session)
         if session.catalog.database_named(MIRROR) is None:
             await session.execute(f"CREATE DATABASE {MIRROR}")
@@ -272,7 +275,7 @@ class Subscriber(_Published):
             await session.execute("SELECT pg_create_logical_replication_slot('sent', 'pgoutput')")
 
     async def step(self, client: Client) -> None:
-        """The first client subscribes, and then looks at the other database. The second also rewrites a table."""
+        """The first client subscribes and then reads the other database. The second also rewrites a table."""
         if client.number == 1 and client.random.random() < 0.03:
             rewrite = f"ALTER TABLE sent_accounts ALTER balance TYPE {client.random.choice(('int', 'bigint'))}"
             await client.attempt(lambda session: session.execute(rewrite))
@@ -291,7 +294,10 @@ class Subscriber(_Published):
             self.wrong.append(f"the subscriber has {total} in all accounts")
 
     async def judge(self, session: Session) -> list[str]:
-        """The other database comes to have the same. A first copy may take several rounds, and has its own time."""
+        """Check that the other database converges.
+
+        The initial copy can take several rounds, and is timed separately.
+        """
         while not await _in_mirror(_is_copied, session):
             await _in_mirror(self._look, session)
             await asyncio.sleep(0.5)
@@ -304,7 +310,7 @@ class Subscriber(_Published):
 
 
 async def _disable(session: Session) -> None:
-    """Stop the subscription. It would confirm its position for ever, and these commits would count as leftovers."""
+    """Disable the subscription. It would keep confirming its position, and those commits would count as leftovers."""
     await session.execute("ALTER SUBSCRIPTION sent DISABLE")
 
 
@@ -320,7 +326,7 @@ async def _subscribe(session: Session) -> None:
     except NetworkError as error:
         raise NetworkError(error.message, "08006") from None
     except DatabaseError as error:
-        if error.sqlstate != "42710":  # an attempt whose outcome was unknown has come through
+        if error.sqlstate != "42710":  # an earlier attempt with an unknown outcome succeeded
             raise
 
 

@@ -1,8 +1,8 @@
-"""The cluster backs itself up beside transfers, through every fault, to a place that is slow, away or hung at times.
+"""Runs scheduled backups during transfers and faults, to a destination that is sometimes slow, unavailable or hung.
 
-Afterwards the backups must go on by themselves, and no short fault may have cost a moment, or a full backup.
-What the controller lists must be there, and restore to a committed state.
-A RESET of the destination must release all old versions.
+Afterwards the backups must resume automatically, and no short fault may have lost a recovery point or a full backup.
+Every recovery point that the controller lists must exist and restore to a committed state. A RESET of the destination
+must release all old versions.
 """
 
 from __future__ import annotations
@@ -42,59 +42,62 @@ from shardforge.txn.store import Store
 DESTINATION = "s3://simulated"
 END_SCHEDULE = "ALTER SYSTEM RESET backup.destination"
 EVERY_SECONDS = (1, 12, 12)
-"""The long interval outlasts the periods that limits shrink. Only a patient run has the time for it."""
+"""The long interval exceeds the periods that small limits shorten. Only a run with extra `patience` has time for it."""
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
 FULL_SECONDS = 2.0
 WAIT_SECONDS = 15.0
-"""Without faults, the controller has so long for each thing that the judge awaits."""
+"""The timeout for each event that the final check waits for, once there are no faults."""
 _HEADER = Header(FORMAT, "place")
 
 
 class FlakyDestination(MemoryDestination):
-    """The place at `DESTINATION`. A request takes time, and a write arrives although its sender has stopped waiting."""
+    """The store at `DESTINATION`.
+
+    Requests have latency, and a write takes effect even if its sender stopped waiting.
+    """
 
     def __init__(self, places: dict[str, Callable[[], Awaitable[Archive]]], random: Random) -> None:
         super().__init__()
         self.away_until = self.hung_until = 0.0
         self.refused = ""
-        """Writes fail if their names end with this, unless it is empty."""
+        """If not empty, writes to names with this suffix fail."""
         self.full_seconds = 0.0
-        """A file of a full backup beside the others takes so long."""
+        """The time to write one file of a full backup that runs concurrently with the other backups."""
         self.fulls: dict[str, Started] = {}
-        """The full backups that were begun beside the others."""
+        """The full backups that were started concurrently with the other backups."""
         self.written: set[str] = set()
-        """The names of all objects that somebody has tried to write."""
+        """The names of all objects for which a write was attempted."""
         self._delay = partial(random.uniform, 0.0, DELAY_SECONDS_MAX)
         self._tokens = count()
         self._objects[HEADER] = msgspec.json.encode(_HEADER)
         places[DESTINATION] = self.archive
 
     async def archive(self) -> Archive:
-        """The place as a process sees it that has just opened it."""
+        """Return the archive as a process sees it after opening the destination."""
         return Archive(self, _HEADER, Codec(), on_this_thread, lambda: str(next(self._tokens)), operator())
 
     def steady_archive(self) -> Archive:
-        """The same objects, without the faults."""
+        """Return an archive over the same objects, without faults."""
         place = MemoryDestination()
         place._objects = self._objects
         return Archive(place, _HEADER, Codec(), on_this_thread, process=operator())
 
     def fail(self, random: Random) -> None:
-        """Be away or hang for a while."""
+        """Become unavailable or hang for a while."""
         end = asyncio.get_running_loop().time() + random.uniform(*OUTAGE_SECONDS)
         self.away_until, self.hung_until = random.choice(((end, 0.0), (0.0, end)))
 
     async def _reach(self) -> None:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(self._delay())
-        while loop.time() < self.hung_until:  # noqa: ASYNC110 - a scene may move the end
+        while loop.time() < self.hung_until:  # noqa: ASYNC110 - a test can change the deadline
             await asyncio.sleep(0.1)
         if loop.time() < self.away_until:
             raise StorageError("the place is away")
 
     async def put(self, name: str, data: bytes) -> None:
-        """Store an object. The answer may be lost afterwards."""
+        """Store an object. The response can be lost afterwards."""
         if self.refused and name.endswith(self.refused):
             raise StorageError("the place refuses that", "42501")
         self.written.add(name)
@@ -104,7 +107,7 @@ class FlakyDestination(MemoryDestination):
         if file.endswith(".sfb") and backup in self.fulls:
             loop = asyncio.get_running_loop()
             began = loop.time()
-            while loop.time() < began + self.full_seconds:  # noqa: ASYNC110 - a scene may move the end
+            while loop.time() < began + self.full_seconds:  # noqa: ASYNC110 - a test can change the deadline
                 await asyncio.sleep(0.1)
         try:
             await self._reach()
@@ -121,29 +124,29 @@ class FlakyDestination(MemoryDestination):
         return await super().get(name)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        """Return `length` bytes of an object from `start` on."""
+        """Return `length` bytes of an object, starting at `start`."""
         await self._reach()
         return await super().part(name, start, length)
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        """List the objects whose names have the prefix, from `start` on, with their sizes."""
+        """List the objects with the prefix, starting at `start`, with their sizes."""
         await self._reach()
         return await super().names(prefix, start)
 
     async def delete(self, names: Iterable[str]) -> None:
-        """Remove those of the objects that exist."""
+        """Delete the objects, ignoring those that do not exist."""
         await self._reach()
         await super().delete(names)
 
 
 async def set_schedule(every_seconds: int, keep: str, session: Session) -> None:
-    """Have the controller back up to the place."""
+    """Configure scheduled backups to `DESTINATION`."""
     for key, value in (("every", f"{every_seconds}s"), ("keep", keep), ("destination", DESTINATION)):
         await session.execute(f"ALTER SYSTEM SET backup.{key} = '{value}'")
 
 
 class Scheduled(BackedUp):
-    """Transfers and restores, while the controller makes the backups."""
+    """Runs transfers and restores while the controller takes the backups."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -153,7 +156,7 @@ class Scheduled(BackedUp):
         self._verdict: list[str] | None = None
 
     async def step(self, client: Client) -> None:
-        """The first step sets the schedule."""
+        """Run a step of the `backup` workload. The first step also sets the schedule."""
         if self._place is None:
             self._place, self._time = FlakyDestination(client.places, client.random), client.time
             self._place.full_seconds = FULL_SECONDS
@@ -169,7 +172,7 @@ class Scheduled(BackedUp):
             self._place.fail(client.random)
 
     async def judge(self, session: Session) -> list[str]:
-        """Check the schedule and what was restored, and end the schedule."""
+        """Check the schedule and the restores, and disable the schedule."""
         if self._verdict is None:
             self._verdict = await self._judge_schedule(session) or self._given_up() + await super().judge(session)
         await session.execute(END_SCHEDULE)
@@ -181,14 +184,17 @@ class Scheduled(BackedUp):
         return moment
 
     def _given_up(self) -> list[str]:
-        """A full backup that has got as far as a file goes on after each interruption, and no other one replaces it."""
+        """Report abandoned full backups.
+
+        One that has started a file must resume after an interruption, not be replaced.
+        """
         assert self._place is not None, "a client has made it"
         written = self._place.written
         return [
             f"the full backup {name} was given up"
             for name, started in sorted(self._place.fulls.items())[:-1]
             if f"{name}/manifest" not in written and any(fnmatch(one, f"{name}/*.sfb") for one in written)
-            # Versions that were older than this amid the faults may have given way to a full disk.
+            # Versions that grew older than this during the faults may have been released because a disk was full.
             if self._last_step_us - Timeline(started.timeline).time_of(started.wanted.since) < GRACE_SECONDS * 1e6
             if not self._time.misled
         ]
@@ -197,7 +203,7 @@ class Scheduled(BackedUp):
         record = await _record_after(session, await session.coordinator.oracle.next(), self._wait_seconds)
         if record is None:
             return [f"no backup was made for {self._wait_seconds:g} s without faults"]
-        there = spans_of([one for one in await self._archive.backups() if not one.beside])  # as a standby needs them
+        there = spans_of([one for one in await self._archive.backups() if not one.beside])  # as a standby requires
         wrong = [
             f"the moments from {before[1]} to {after[0]} are missing"
             for before, after in pairwise(there)
@@ -216,7 +222,7 @@ class Scheduled(BackedUp):
 
 
 async def _record_after(session: Session, timestamp: Timestamp, seconds: float) -> Record | None:
-    """The controller's record, as soon as it tells of a later backup."""
+    """Return the controller's backup record once it lists a backup after `timestamp`, or None on timeout."""
     for _ in range(int(seconds * 2)):
         row = await session.instance.store.coordinator.read_latest(RECORD_KEY)
         if row is not None and (record := decode_record(row)).newest > timestamp:

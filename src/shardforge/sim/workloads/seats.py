@@ -1,4 +1,4 @@
-"""Seats that an INSERT takes when a serializable query has found nobody there: no key keeps two guests apart."""
+"""Tests for write skew: a seat is taken by INSERT after a serializable query finds it free. No key enforces this."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ THINKING_SECONDS = 0.05
 
 
 class Seats:
-    """A guest takes a seat that is free, and frees one that is taken."""
+    """A guest takes a seat if it is free, and frees it if it is taken."""
 
     def __init__(self) -> None:
         self._guests = 0
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """All seats are free."""
+        """Create the table, with all seats free."""
         await session.execute("CREATE TABLE IF NOT EXISTS seated (seat int, guest int, PRIMARY KEY (seat, guest))")
 
     async def step(self, client: Client) -> None:
-        """One guest at one seat."""
+        """Send one guest to one seat."""
         self._guests += 1
         seat, guest, pause = client.random.randrange(SEATS), self._guests, client.random.uniform(0, THINKING_SECONDS)
         await client.attempt(lambda session: self._visit(session, seat, guest, pause))
@@ -41,6 +41,6 @@ class Seats:
         await session.execute("COMMIT")
 
     async def judge(self, session: Session) -> list[str]:
-        """No seat has ever had two guests."""
+        """Check that no seat ever had two guests."""
         crowded = await rows_of(session, "SELECT seat FROM seated GROUP BY seat HAVING count(*) > 1")
         return [*self._wrong, *(f"seat {seat} has several guests in the end" for (seat,) in crowded)]

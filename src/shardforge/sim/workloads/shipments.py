@@ -1,4 +1,4 @@
-"""Large COPYs into a table that another client changes by DDL: no acknowledged row is lost, misread or unindexed."""
+"""Runs large COPYs into a table under concurrent DDL. No acknowledged row may be lost, misread or left unindexed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.sql.session.session import Session
 ROWS: Final = 30
 IN_A_BLOCK: Final = 0.25
 PAUSE_SECONDS_MAX: Final = 0.4
-"""Loads must overlap only at times, because one that finds its table empty and unused takes a path of its own."""
+"""Loads must overlap only sometimes, because a load into an empty, unused table takes a separate code path."""
 TABLE: Final = "(batch int, place int, code int, price numeric(9, 2), PRIMARY KEY (batch, place))"
 COMMAND: Final = "COPY shipments (batch, place, code, price) FROM STDIN"
 _ARCHIVE: Final = ("LOCK shipments", "INSERT INTO shipped SELECT batch, place, code, price FROM shipments")
@@ -28,7 +28,7 @@ MIGRATIONS: Final = (
     ("BEGIN", *_ARCHIVE, "TRUNCATE shipments", "COMMIT"),
     ("BEGIN", *_ARCHIVE, "DROP TABLE shipments", f"CREATE TABLE shipments {TABLE}", "COMMIT"),
 )
-"""None of them changes the rows that `shipments` and `shipped` have together."""
+"""None of these changes the combined rows of `shipments` and `shipped`."""
 LOOK: Final = (
     "SELECT batch, count(*), count(*) FILTER (WHERE price = 1.25) FROM"
     " (SELECT batch, price::numeric FROM shipments UNION ALL SELECT batch, price FROM shipped) every GROUP BY batch"
@@ -39,14 +39,14 @@ UNINDEXED: Final = (
 
 
 class Shipments:
-    """The first client migrates, and checks the table after each migration. The others load batches."""
+    """The first client runs schema migrations and checks the table after each. The others load batches."""
 
     def __init__(self) -> None:
         self._copies: list[Operation] = []
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """Create the table, and the archive that takes its rows before it is emptied."""
+        """Create the table, and the archive table that receives its rows before it is emptied."""
         await execute_all([f"CREATE TABLE IF NOT EXISTS {name} {TABLE}" for name in ("shipments", "shipped")], session)
 
     async def step(self, client: Client) -> None:
@@ -71,7 +71,7 @@ class Shipments:
             await session.execute("COMMIT")
 
     async def _check(self, began: float, session: Session) -> None:
-        """Check the tables for a reader that began at `began` in the order of events."""
+        """Check the tables for a read that started at event position `began`."""
         await execute_all(("BEGIN", "SET LOCAL enable_seqscan = off"), session)
         found, [(unindexed,)] = await rows_of(session, LOOK), await rows_of(session, UNINDEXED)
         await session.execute("COMMIT")
@@ -88,6 +88,6 @@ class Shipments:
                 self._wrong.append(f"batch {copy.value} was refused and is there")
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies so far, and those of the final state."""
+        """Return the anomalies so far, and those in the final state."""
         await self._check(float("inf"), session)
         return list(dict.fromkeys(self._wrong))

@@ -1,9 +1,12 @@
-"""A second cluster follows the scheduled backups, and is promoted. Both have faults, and so has the place.
+"""Runs a standby cluster that follows scheduled backups and is promoted, with faults on both and on the destination.
 
-The primary takes numbered transactions with transfers and DDL. A read at the standby must give what the same query gave
-in the transaction of that number, and never an earlier number. No client may write there before the promotion.
-The promoted cluster must have the transactions up to its moment, repeat no number, and keep no rows of dropped tables.
-After a planned switch it has the rows of all workloads. Only `--force` lets a cluster that was replaced write again.
+The primary runs numbered transactions with transfers and DDL. A read on the standby must return what the same query
+returned in the transaction with that number, and the number must never decrease. No client may write to the standby
+before its promotion.
+
+The promoted cluster must have the transactions up to its recovery point, reuse no number, and keep no rows of dropped
+tables. After a planned switchover it has the rows of all workloads. Only `--force` lets a replaced cluster accept
+writes again.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ DDL: Final = (
     ("CREATE TEMPORARY TABLE scratch () INHERITS (extra)", "INSERT INTO scratch VALUES (1)"),
     ("CREATE ROLE clerk#", "GRANT SELECT ON funds TO clerk#"),
 )
-"""`#` is the number of the transaction."""
+"""`#` is replaced by the number of the transaction."""
 STATE: Final = (
     "SELECT (SELECT n FROM steps), (SELECT string_agg(a::text, '' ORDER BY id) FROM funds a),"
     " (SELECT string_agg(t::text, '' ORDER BY n) FROM trail t WHERE source > 0), (SELECT sum(a) FROM ONLY extra),"
@@ -55,7 +58,7 @@ STATE: Final = (
 _IS_EMPTY: Final = "SELECT WHERE to_regclass('steps') IS NULL"
 _WRITE: Final = "INSERT INTO extra VALUES (0)"
 _PLAINLY: Final = (0, False, False)
-"""A promotion without --to, --now and --force."""
+"""The arguments for a promotion without --to, --now or --force."""
 
 
 def _statements(number: int, random: Random) -> tuple[str, ...]:
@@ -71,7 +74,7 @@ def _statements(number: int, random: Random) -> tuple[str, ...]:
 
 
 async def _command[A, T](client: Client, method: Method[A, T], argument: A, *final: str) -> T:
-    """Repeat a command until it succeeds, or fails with one of the `final` SQLSTATEs."""
+    """Retry a command until it succeeds or fails with one of the `final` SQLSTATEs."""
     while True:
         try:
             return await client.command(method, argument)
@@ -83,33 +86,33 @@ async def _command[A, T](client: Client, method: Method[A, T], argument: A, *fin
 
 
 async def _allow_writes(session: Session) -> None:
-    """Let the other workloads go on at the old primary."""
+    """Make the old primary writable, so that the other workloads can continue."""
     await change_role(session.instance, lambda _transaction, _role: asyncio.sleep(0, ClusterRole.PRIMARY))
     await session.execute(END_SCHEDULE)
 
 
 class Standby:
-    """The operator, a writer at the primary, and readers of the standby."""
+    """Runs the operator, a writer on the primary, and readers on the standby."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
         self.seen = -1
         """The highest number that a reader has seen."""
         self._states: dict[int, list[tuple[Any, ...]]] = defaultdict(list)
-        """The answers to `STATE` in the transactions of each number that may have committed."""
+        """The results of `STATE`, by number, in the transactions that may have committed."""
         self._begun: dict[int, int] = {}
         self._ended: dict[int, int] = {}
         """A timestamp before each transaction's commit, and one after it if it was acknowledged."""
         self._is_promoted = self._may_be_called_off = False
 
     async def prepare(self, session: Session) -> None:
-        """The primary's transaction 0."""
+        """Run transaction 0 on the primary."""
         if await rows_of(session, _IS_EMPTY):
             await execute_all(("BEGIN", *SCHEMA), session)
             await self._commit(0, session)
 
     async def step(self, client: Client) -> None:
-        """The operator's one step lasts from `follow` to the end of the switch."""
+        """Run one client's step. The operator has a single step, from `follow` to the end of the switchover."""
         chance = client.random.random()
         if client.number == 0 and not self._is_promoted:
             await self._operate(client, FlakyDestination(client.places, client.random))
@@ -127,7 +130,7 @@ class Standby:
         [(number,)] = await rows_of(session, "UPDATE steps SET n = n + 1 RETURNING n")
         await execute_all(_statements(number, random), session)
         await self._commit(number, session)
-        await asyncio.sleep(random.uniform(0, PAUSE_SECONDS))  # a backup may meet its temporary table
+        await asyncio.sleep(random.uniform(0, PAUSE_SECONDS))  # so that a backup can encounter its temporary table
 
     async def _commit(self, number: int, session: Session) -> None:
         state = await rows_of(session, STATE)
@@ -146,7 +149,7 @@ class Standby:
         if least < 0 and await rows_of(session, _IS_EMPTY):
             return
         [state] = await rows_of(session, STATE)
-        # Amid steps, the roles may be those of a later transaction (rule R9).
+        # While the standby is advancing, the roles can be those of a later transaction (rule R9).
         roles = [one[-1] for one in self._states[state[0]] if one[:-1] == state[:-1] and one[0] >= least]
         if not any(count == state[-1] if is_promoted else count <= state[-1] for count in roles):
             self.wrong.append(f"the standby shows {state}, after transaction {least}, as the first cluster never did")
@@ -166,7 +169,7 @@ class Standby:
             await self._fail_over(primary, place)
         self._is_promoted = True
         await standby.insist(self._check_promoted)
-        # A cluster whose timestamps are far behind the other's is refused.
+        # A cluster is rejected if its timestamps are far behind the other's.
         if random.random() < 0.7 and not (primary.time.misled or standby.time.misled):
             await _command(standby, TAKE_OVER, None)
             await _command(primary, DEMOTE, False)
@@ -175,7 +178,7 @@ class Standby:
         await primary.insist(_allow_writes)
 
     async def _follow(self, primary: Client, place: FlakyDestination) -> None:
-        """Let the standby follow, while its delay changes, backups pause, and switches are called off."""
+        """Run the standby while its delay changes, backups pause, and switchovers are cancelled."""
         standby, random = primary.remote, primary.random
         schedule = partial(set_schedule, 1, random.choice(("1d", "5s")))
         await primary.insist(schedule)
@@ -193,14 +196,14 @@ class Standby:
                 await _command(primary, DEMOTE, True)
                 primary.last_error = ""
                 await _command(primary, PROMOTE, _PLAINLY)
-                self._may_be_called_off |= bool(primary.last_error)  # an attempt without an answer may yet arrive
+                self._may_be_called_off |= bool(primary.last_error)  # an unanswered attempt can still take effect
         while self.seen < 0:
             await _command(standby, FOLLOW, (DESTINATION, "", 0.0))
             await asyncio.sleep(PAUSE_SECONDS)
             await standby.attempt(self._read)
 
     async def _fail_over(self, primary: Client, place: FlakyDestination) -> None:
-        """Promote the standby at once, to a moment inside the last backup, or with all backups."""
+        """Promote the standby immediately, to a point within the last backup, or after applying all backups."""
         standby, random, chance = primary.remote, primary.random, primary.random.random()
         last = (await place.steady_archive().backups())[-1]
         timeline, least, most = timeline_of([last]), 0, int(INFINITY)
@@ -210,7 +213,7 @@ class Standby:
         elif chance < 0.7 and not primary.time.misled:
             if await ends_well(_command(standby, PROMOTE, (wanted_us, False, False), "22023"), "22023"):
                 least = most = min(max(last.since, timeline.timestamp_at(wanted_us)), last.until)
-            else:  # it has passed the moment
+            else:  # it is already past that point
                 await _command(standby, PROMOTE, _PLAINLY)
         else:
             await _command(standby, PROMOTE, _PLAINLY)
@@ -232,9 +235,9 @@ class Standby:
         await execute_all((_WRITE, "CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a"), session)
         self.wrong += await truth.leftovers(session.instance) + await truth.broken_constraints(session)
         self.wrong += await truth.differences({"later": ["(1)"]}, session)
-        await self._read(session)  # a repeated oid or row number would have replaced something
+        await self._read(session)  # a reused OID or row number would have overwritten something
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies that the clients and the operator saw."""
-        await _allow_writes(session)  # a demotion may have come late
+        """Return the anomalies that the clients and the operator saw."""
+        await _allow_writes(session)  # a demotion may have arrived late
         return self.wrong

@@ -1,4 +1,4 @@
-"""Numbered tickets, sold by clients that think between their statements: so leaders are lost amid transactions."""
+"""Sells numbered tickets with think time between statements, so that leaders fail in the middle of transactions."""
 
 from __future__ import annotations
 
@@ -14,23 +14,26 @@ THINKING_SECONDS = 0.08
 
 @dataclass(slots=True)
 class Sale:
-    """One ticket, as its client knows it."""
+    """One ticket sale, as seen by its client."""
 
     id: int = 0
-    """From a sequence; 0: the client has not been told."""
+    """The ticket's id from a sequence, or 0 if the client did not receive it."""
     outcome: str = "unknown"
 
 
 class Tickets:
-    """A desk counts what it sells. The client reads the count, adds one itself, and is told the ticket's id."""
+    """Each desk counts its sales.
+
+    A client reads the count, writes it back incremented, and receives the ticket's id.
+    """
 
     def __init__(self) -> None:
         self.sales: list[Sale] = []
 
     async def prepare(self, session: Session) -> None:
-        """Desks that have sold nothing."""
+        """Create desks with no sales."""
         await session.execute("CREATE TABLE IF NOT EXISTS desks (id int PRIMARY KEY, sold int)")
-        await session.execute(  # in the order of its key, a row gets its id together with its lock
+        await session.execute(  # with range sharding, a row gets its id together with its lock
             "CREATE TABLE IF NOT EXISTS tickets (id serial PRIMARY KEY, sale int, desk int) WITH (sharding = 'range')"
         )
         await session.execute(
@@ -38,7 +41,7 @@ class Tickets:
         )
 
     async def step(self, client: Client) -> None:
-        """One sale: in a block, or by one statement."""
+        """Run one sale, in a transaction block or as a single statement."""
         number, desk = len(self.sales), client.random.randint(1, DESKS)
         sale = Sale()
         self.sales.append(sale)
@@ -50,7 +53,7 @@ class Tickets:
         sale.id, sale.outcome = answer.value or 0, answer.outcome
 
     async def judge(self, session: Session) -> list[str]:
-        """Each sale has happened once or not at all, as its client was told, and each desk has counted it."""
+        """Check that each sale happened at most once and matches its client's outcome, and that its desk counted it."""
         tickets = await rows_of(session, "SELECT id, sale, desk FROM tickets")
         wrong = []
         for desk, sold in await rows_of(session, "SELECT id, sold FROM desks"):

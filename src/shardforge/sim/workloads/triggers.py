@@ -1,4 +1,4 @@
-"""Orders whose triggers keep a total for each customer and a trail, in the transaction that changes the order."""
+"""Changes orders whose triggers maintain a total per customer and an audit trail in the same transaction."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ _PLACE = """INSERT INTO orders VALUES ($1, $2, $3)
 
 
 class Triggers:
-    """Each committed change fires its trigger once, so every snapshot has totals that agree with its orders."""
+    """Each committed change must fire its trigger once, so that the totals agree with the orders in every snapshot."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []
 
     async def prepare(self, session: Session) -> None:
-        """Make customers without orders."""
+        """Create customers without orders."""
         for statement in _SCHEMA:
             await session.execute(statement)
 
     async def step(self, client: Client) -> None:
-        """Change some orders, or look at the sums."""
+        """Change some orders, or check the sums."""
         random = client.random
         if random.random() < 0.2:
             self._wrong += (await client.attempt(_wrong_sums)).value or []
@@ -67,7 +67,7 @@ class Triggers:
         await client.attempt(change)
 
     async def judge(self, session: Session) -> list[str]:
-        """The anomalies that readers saw, and those of the final state."""
+        """Return the anomalies that readers saw, and those in the final state."""
         return [*self._wrong, *await _wrong_sums(session)]
 
 

@@ -1,4 +1,4 @@
-"""Two tables that always change together, and a short join of them that yields between the two."""
+"""Updates two tables together, and reads them with a short join that yields between the two tables."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ _JOIN = """
 
 
 class Twins:
-    """A statement sees all of a commit or none of it, also when others run amid the statement."""
+    """A statement must see all of a commit or none of it, even if other work runs in the middle of the statement."""
 
     def __init__(self) -> None:
         self._seen: list[tuple[int, ...]] = []
 
     async def prepare(self, session: Session) -> None:
-        """One row in each table."""
+        """Create one row in each table."""
         for table in ("elder", "younger"):
             await session.execute(f"CREATE TABLE IF NOT EXISTS {table} (id int PRIMARY KEY, twin int, n int)")
             await session.execute(f"INSERT INTO {table} VALUES (1, 1, 0) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """A change of both rows, or a look at both."""
+        """Update both rows, or read both."""
         if client.random.random() < 0.5:
             await client.attempt(lambda session: session.execute(_CHANGE))
         else:
             self._seen += (await client.attempt(lambda session: rows_of(session, _JOIN))).value or ()
 
     async def judge(self, session: Session) -> list[str]:
-        """Both rows had the same number at every look."""
+        """Check that both rows had the same number in every read."""
         seen = [*self._seen, *await rows_of(session, _JOIN)]
         return [f"a join saw half a commit: {one} beside {other}" for one, other in seen if one != other]
