@@ -101,7 +101,7 @@ class NodeCollector(Collector):
             "shardforge_fast_path_failures_total", "fast-path bugs that caused a fallback", fast_paths.failures.count
         )
         ways = CounterMetricFamily("shardforge_statement_ways_total", "statements by path", labels=["way", "outcome"])
-        for way, counted in telemetry.execution_paths.items():
+        for way, counted in telemetry.ways.items():
             ways.add_metric([way, "taken"], counted.taken)
             ways.add_metric([way, "declined"], counted.declined)
         yield ways

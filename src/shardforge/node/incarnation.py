@@ -54,7 +54,7 @@ from shardforge.txn.store import Store, join_store
 
 
 def _statements(instance: Instance) -> int:
-    return sum(way.taken for way in instance.telemetry.execution_paths.values())
+    return sum(way.taken for way in instance.telemetry.ways.values())
 
 
 def _columnar(

@@ -64,7 +64,7 @@ def stand(raft: Raft) -> bool:
 
 def _abstains(raft: Raft) -> bool:
     patient = raft.leaderless_ticks < ABSTAINED_TIMEOUTS * raft.election_ticks
-    return raft.id in raft.peer_conditions.sick and patient and not raft.is_alone
+    return raft.id in raft.surroundings.sick and patient and not raft.is_alone
 
 
 def on_timeout_now(raft: Raft, _message: Message) -> None:

@@ -57,7 +57,7 @@ async def test_each_execution_gets_one_line_whichever_way_it_takes(both, trail, 
             lines = trail.take("command", "statement_id")
             assert lines == [(sql.split()[0], lines[0][1] + n) for n in range(9)], sql
         await client.execute(f"SHOW port; {end}")
-    ways = (both.node if at_leader else both.other).telemetry.execution_paths
+    ways = (both.node if at_leader else both.other).telemetry.ways
     assert ways["read_by_key" if at_leader else "parked_read"].taken >= 9
     await client.execute("SET pgaudit.log_relation = on")
     await client.copy_to_table("t", source=io.BytesIO(b"0\t0\n"))

@@ -53,4 +53,4 @@ def renew_promise(raft: Raft, now_us: int) -> None:
     A leader's lease may depend on a promise not to vote that was made by the node with the original disk.
     """
     if not raft.is_alone:
-        raft.promised_until_us = raft.peer_conditions.assume_promise(now_us + raft.config.election_timeout_us)
+        raft.promised_until_us = raft.surroundings.assume_promise(now_us + raft.config.election_timeout_us)

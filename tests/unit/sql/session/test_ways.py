@@ -25,12 +25,9 @@ WAYS = {
 
 async def counted(node: Node, session, sql: str) -> dict[str, tuple[int, int]]:
     """What one statement adds to the counts of the ways: (taken, declined)."""
-    before = {way: (count.taken, count.declined) for way, count in node.telemetry.execution_paths.items()}
+    before = {way: (count.taken, count.declined) for way, count in node.telemetry.ways.items()}
     await run(session, sql)
-    added = {
-        way: (c.taken - before[way][0], c.declined - before[way][1])
-        for way, c in node.telemetry.execution_paths.items()
-    }
+    added = {way: (c.taken - before[way][0], c.declined - before[way][1]) for way, c in node.telemetry.ways.items()}
     return {way: counts for way, counts in added.items() if any(counts)}
 
 

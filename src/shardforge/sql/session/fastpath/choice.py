@@ -65,7 +65,7 @@ def try_fast_path(
 def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
     """Count a completed statement. A parked one counts itself, and the general path counts a declined one."""
     if isinstance(outcome, Outcome):
-        session.instance.telemetry.execution_paths[way].taken += 1
+        session.instance.telemetry.ways[way].taken += 1
     return outcome
 
 

@@ -19,7 +19,7 @@ class ParkedCall(Parked):
         super().__init__()
         self._session = session
         self._prepared = prepared
-        self._count = session.instance.telemetry.execution_paths[way]
+        self._count = session.instance.telemetry.ways[way]
         self._awaited: Awaited | None = None
 
     @abstractmethod

@@ -192,7 +192,7 @@ class RoutedChange(Parked):
     def _conclude(self, made: ChangeMade) -> Outcome | None:
         assert self._backoff is not None, "it has found its leader"
         self._backoff.succeeded()
-        self._session.instance.telemetry.execution_paths[execution_paths.LONE_CHANGE].taken += 1
+        self._session.instance.telemetry.ways[execution_paths.LONE_CHANGE].taken += 1
         is_changed, result = bool(made.timestamp), self._returned or made.result
         self._change.count(self._context.usage, is_changed or result == FILTERED, is_changed)
         self._session.conclude_alone()
@@ -217,7 +217,7 @@ class RoutedChange(Parked):
                 commit.keep_tables(session, call)
         outcome = self.try_finish()
         if outcome is None:
-            session.instance.telemetry.execution_paths[execution_paths.LONE_CHANGE].declined += 1
+            session.instance.telemetry.ways[execution_paths.LONE_CHANGE].declined += 1
         if not isinstance(self._answer, ChangeDeclined):
             return outcome
         # Any DDL declines all changes that are waiting for a row. Route them again, because as ordinary transactions
