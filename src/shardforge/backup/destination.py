@@ -20,7 +20,7 @@ from obstore.store import from_url
 from shardforge.backup import folder
 from shardforge.backup.layout import level_of
 from shardforge.backup.store_errors import failures
-from shardforge.backup.threads import on_place_thread
+from shardforge.backup.threads import on_destination_thread
 from shardforge.config.values import is_address
 from shardforge.errors import QueryError
 from shardforge.storage.private_files import create_folder
@@ -117,8 +117,13 @@ class StoredDestination:
                     raise NoDestinationError(f"there is no folder {self._folder}")
                 create_folder(self._folder, exist_ok=True)
 
+    @classmethod
+    async def open(cls, destination: str, *, create: bool = False) -> StoredDestination:
+        """Call the constructor on a thread, because a file system may hang."""
+        return await on_destination_thread(partial(cls, destination, create=create))
+
     async def _on_thread[T](self, doing: str, call: Callable[[], T]) -> T:
-        return await on_place_thread(failures(doing, self._provider)(call))
+        return await on_destination_thread(failures(doing, self._provider)(call))
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, replacing any existing one with that name."""

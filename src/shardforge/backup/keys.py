@@ -15,7 +15,7 @@ from itertools import product, takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from shardforge.backup.threads import on_place_thread
+from shardforge.backup.threads import on_destination_thread
 from shardforge.errors import QueryError
 
 KEY_BYTES_MIN: Final = 32
@@ -65,7 +65,7 @@ class MissingKey(str):
 async def read_key_file(path: Path) -> KeyFile:
     """Read a key file on a thread, because a file system may hang. Raises QueryError 58P01."""
     try:
-        return await on_place_thread(lambda: KeyFile(path.read_bytes(), path if path.is_file() else None))
+        return await on_destination_thread(lambda: KeyFile(path.read_bytes(), path if path.is_file() else None))
     except OSError as error:
         raise QueryError(f"the key file cannot be read: {error.strerror}", "58P01") from error
 

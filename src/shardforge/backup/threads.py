@@ -25,6 +25,6 @@ _threads = DaemonPool("place", THREADS_MAX)
 atexit.register(_threads.linger, EXIT_SECONDS)
 
 
-async def on_place_thread[T](call: Callable[[], T]) -> T:
+async def on_destination_thread[T](call: Callable[[], T]) -> T:
     """Run a blocking call on one of these threads. The call keeps running if the caller is cancelled."""
     return await asyncio.wrap_future(_threads.submit(call))

@@ -94,7 +94,7 @@ async def _archive(destination: str, key_file: Path | None, *, create: bool = Fa
     from shardforge.backup.archive import Archive  # imported lazily to keep other commands fast
     from shardforge.backup.destination import StoredDestination
 
-    return await Archive.open(StoredDestination(destination, create=create), key_file, create=create)
+    return await Archive.open(await StoredDestination.open(destination, create=create), key_file, create=create)
 
 
 async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:

@@ -126,4 +126,4 @@ class RemoteCluster:
 async def archive_at(destination: str | Path, key_file: str | Path | None, *, create: bool = False) -> Archive:
     """Open the backup archive in a directory or an object store."""
     key = None if key_file is None else Path(key_file)
-    return await Archive.open(StoredDestination(str(destination), create=create), key, create=create)
+    return await Archive.open(await StoredDestination.open(str(destination), create=create), key, create=create)

@@ -60,10 +60,10 @@ def test_errors_of_a_store_lose_their_credentials(monkeypatch: pytest.MonkeyPatc
 def test_a_call_that_hangs_does_not_keep_its_process_from_ending() -> None:
     program = """
 import asyncio, threading
-from shardforge.backup.threads import on_place_thread
+from shardforge.backup.threads import on_destination_thread
 async def main():
     loop, begun = asyncio.get_running_loop(), asyncio.Event()
-    asyncio.ensure_future(on_place_thread(lambda: (loop.call_soon_threadsafe(begun.set), threading.Event().wait())))
+    asyncio.ensure_future(on_destination_thread(lambda: (loop.call_soon_threadsafe(begun.set), threading.Event().wait())))
     await begun.wait()
 asyncio.run(main())
 """

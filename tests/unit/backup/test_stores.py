@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
@@ -18,6 +19,7 @@ from shardforge.backup.blocks import Codec
 from shardforge.backup.destination import StoredDestination
 from shardforge.backup.layout import HEADER, claim_name
 from shardforge.errors import StorageError
+from shardforge.server.grpc import backups as grpc_backups
 
 SKEWED = (
     b'<?xml version="1.0" encoding="UTF-8"?>\n<Error><Code>RequestTimeTooSkewed</Code>'
@@ -212,3 +214,13 @@ async def test_a_panic_of_the_library_is_an_error_that_names_its_cause(monkeypat
     with pytest.raises(StorageError) as raised:
         await StoredDestination("s3://bucket/folder").get(HEADER)
     assert (variable in raised.value.hint, "made-up" in raised.value.message) == (True, False)
+
+
+async def test_a_backup_call_checks_its_folder_off_the_event_loop(tmp_path, monkeypatch) -> None:
+    """A mount that hangs must not stop the node."""
+    threads, is_dir = set(), Path.is_dir
+    monkeypatch.setattr(Path, "is_dir", lambda path: threads.add(threading.current_thread()) or is_dir(path))
+    await grpc_backups._archive(str(tmp_path / "backups"), b"", create=True)
+    await grpc_backups._archive(str(tmp_path / "backups"), b"")
+    assert threads
+    assert threading.current_thread() not in threads

@@ -38,7 +38,6 @@ from shardforge.backup.schedule.record import (
 )
 from shardforge.backup.schedule.series import Series, Spans
 from shardforge.backup.standby.record import RECORD_KEY as STANDBY_KEY
-from shardforge.backup.threads import on_place_thread
 from shardforge.config.live import ClusterRole
 from shardforge.config.sections import BackupConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
@@ -77,8 +76,8 @@ log = logging.getLogger("shardforge.backup")
 
 
 async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
-    """Open the archive in a folder or an object store. File system calls run on a thread, because they may hang."""
-    place = await on_place_thread(partial(StoredDestination, destination, create=create))
+    """Open the archive in a folder or an object store."""
+    place = await StoredDestination.open(destination, create=create)
     return await Archive.open(place, Path(key_file) if key_file else None, create=create)
 
 

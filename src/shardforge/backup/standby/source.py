@@ -9,7 +9,6 @@ from typing import Final
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.destination import Destination, StoredDestination
-from shardforge.backup.threads import on_place_thread
 from shardforge.errors import DatabaseError, StorageError, unsupported
 from shardforge.scheduler.waiting import spawn
 
@@ -25,10 +24,8 @@ class SourceError(StorageError):
 
 
 async def open_source(place: str, key_file: str) -> Archive:
-    """Open the archive in a folder or an object store. A thread checks the folder, as a file system may hang."""
-    return await Archive.open(
-        await on_place_thread(lambda: StoredDestination(place)), Path(key_file) if key_file else None
-    )
+    """Open the archive in a folder or an object store."""
+    return await Archive.open(await StoredDestination.open(place), Path(key_file) if key_file else None)
 
 
 async def watched(

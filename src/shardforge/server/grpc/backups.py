@@ -88,7 +88,7 @@ async def _archive(destination: str, key: bytes, *, create: bool = False) -> Arc
 
     if not destination:
         raise QueryError("a backup call requires a destination", "22023")
-    return await Archive.open(StoredDestination(destination, create=create), key or None, create=create)
+    return await Archive.open(await StoredDestination.open(destination, create=create), key or None, create=create)
 
 
 def _told(backup: Backup) -> pb.Backup:
