@@ -315,7 +315,7 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
         await cluster[FOLLOWER].store.protected_timestamps.release("backup")
     await until(lambda: not stored(cluster, b"v"))
     assert await holds.oldest(INFINITY) == INFINITY
-    with pytest.raises(DatabaseError, match="not kept"):
+    with pytest.raises(DatabaseError, match="no longer retained"):
         await holds.keep("backup", since, 60, versions=True)
 
 

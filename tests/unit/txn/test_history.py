@@ -185,9 +185,9 @@ async def test_remembered_deletions_come_in_pages(node: Node, store: Store, monk
 async def test_what_is_not_kept_is_refused(node: Node, store: Store) -> None:
     now = await store.protected_timestamps.begin("a", 60)
     await store.protected_timestamps.release("a")
-    with pytest.raises(QueryError, match="not kept"):
+    with pytest.raises(QueryError, match="no longer retained"):
         await store.history.page(Wanted(Timestamp(0), now, now), b"", 1000)
-    with pytest.raises(QueryError, match="not kept"):
+    with pytest.raises(QueryError, match="no longer retained"):
         await store.protected_timestamps.keep("a", now, 60, versions=True)
 
 

@@ -77,7 +77,7 @@ class RocksMirror(RocksReader):
         """
         self._pool, self.files = shared.files, len(list(primary.glob("*.sst")))
         if not self._pool.try_take(self.files):
-            raise StorageError(f"the open-file limit is too low for a mirror of {self.files} files", "53000")
+            raise StorageError(f"the limit on open files is too low for a mirror of {self.files} files", "53000")
         try:
             with ExitStack() as undoing:
                 undoing.callback(lambda: self._pool.give_back(self.files))
@@ -120,7 +120,7 @@ class RocksMirror(RocksReader):
     def _count_files(self) -> None:
         files = len(self._database.live_files())
         if not self._pool.try_take(files - self.files):
-            raise OSError("the open-file limit is too low for its files")
+            raise OSError("the limit on open files is too low")
         self.files = files
 
     def memory(self) -> int:
