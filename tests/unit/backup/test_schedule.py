@@ -63,7 +63,8 @@ import asyncio, threading
 from shardforge.backup.threads import on_destination_thread
 async def main():
     loop, begun = asyncio.get_running_loop(), asyncio.Event()
-    asyncio.ensure_future(on_destination_thread(lambda: (loop.call_soon_threadsafe(begun.set), threading.Event().wait())))
+    hang = lambda: (loop.call_soon_threadsafe(begun.set), threading.Event().wait())
+    asyncio.ensure_future(on_destination_thread(hang))
     await begun.wait()
 asyncio.run(main())
 """

@@ -143,7 +143,7 @@ async def _lock_at_once(transaction: Transaction, key: bytes, policy: WaitPolicy
 
 
 async def _take_again(given: GivenBack, transaction: Transaction) -> None:
-    """Reacquire the released locks, and raise Restart if any of the rows has changed."""
+    """Reacquire the released locks. Raises Restart if any of the rows has changed."""
     wanted = {key: PLAIN[held.strength] for key, held in each(given.items())}
     for key, held in each(given.items()):
         if not transaction.row_locks.has_ahead and is_worth_locking_ahead(transaction, key, wanted[key]):

@@ -101,7 +101,7 @@ class AtLeader(RowStore):
         self._draft.writes = [(key, value)] if entries is None else [*entries.writes, (key, value)]
 
     def add_row(self, vacant: list[bytes], writes: Writes) -> None:
-        """Apply the locks and writes that a `NewRow` has recorded. Can raise DeclinedError."""
+        """Apply the locks and writes that a `NewRow` has recorded. Raises: DeclinedError."""
         for key in vacant:
             if not self.lock_new_key(key):
                 raise DeclinedError
