@@ -62,29 +62,22 @@ def _distance(a: str, b: str, limit: int) -> int:
     return row[-1]
 
 
-def _hidden(scope: Scope, name: str, location: int | None) -> QueryError:
-    return scope.shared.error(
-        f'invalid reference to FROM-clause entry for table "{name}"',
-        "42P01",
-        location,
-        hint=f'There is an entry for table "{name}", but it cannot be referenced from this part of the query.',
-    )
+def _invalid_reference(scope: Scope, name: str, location: int | None, hint: str) -> QueryError:
+    message = f'invalid reference to FROM-clause entry for table "{name}"'
+    return scope.shared.error(message, "42P01", location, hint=hint)
 
 
 def missing_relation(scope: Scope, name: str, location: int | None) -> QueryError:
     """42P01 for a qualifier that names nothing in FROM."""
+    hidden = f'There is an entry for table "{name}", but it cannot be referenced from this part of the query.'
     for level in scope.levels():
         for visible in level.namespace:
             item = visible.item
             if item.relation_name == name and visible.alias != name and visible.relation:
-                return scope.shared.error(
-                    f'invalid reference to FROM-clause entry for table "{name}"',
-                    "42P01",
-                    location,
-                    hint=f'Perhaps you meant to reference the table alias "{visible.alias}".',
-                )
+                hint = f'Perhaps you meant to reference the table alias "{visible.alias}".'
+                return _invalid_reference(scope, name, location, hint)
             if visible.alias == name:
-                return _hidden(scope, name, location)
+                return _invalid_reference(scope, name, location, hidden)
         if name in level.hidden:
-            return _hidden(scope, name, location)
+            return _invalid_reference(scope, name, location, hidden)
     return scope.shared.error(f'missing FROM-clause entry for table "{name}"', "42P01", location)

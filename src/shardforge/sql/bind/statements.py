@@ -14,7 +14,7 @@ from shardforge.sql.bind.dml.merge import bind_merge
 from shardforge.sql.bind.dml.null_columns import with_null_paths
 from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
-from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, needs_cast, resolve_unknown, type_name
 from shardforge.sql.bind.expressions.collation import derivation, ordered
 from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS, Domains, with_output_domains
 from shardforge.sql.bind.expressions.domains import in_domains
@@ -83,13 +83,8 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: i
     bound = bind_in(scope, node, "parameter")
     made = coerce_to_target(scope, bound, target_type, -1, ASSIGNMENT, location)
     if made is None:
-        raise shared.error(
-            f"parameter of type {type_name(scope, bound.type)} cannot be coerced to the expected type "
-            + type_name(scope, target_type),
-            "42804",
-            location,
-            hint="You will need to rewrite or cast the expression.",
-        )
+        given, wanted = type_name(scope, bound.type), type_name(scope, target_type)
+        raise needs_cast(scope, f"parameter of type {given} cannot be coerced to the expected type {wanted}", location)
     return ordered(in_domains(shared, made, domain) if domain else made, shared)
 
 

@@ -14,8 +14,10 @@ from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
     call_function,
+    cannot_cast,
     coerce_boolean,
     coerce_to_target,
+    needs_cast,
     resolve_unknown,
     type_name,
 )
@@ -166,13 +168,9 @@ def assign(scope: Scope, column: Column, expression: Expression, location: int |
     scope.shared.describe(expression, column.domain)
     made = coerce_to_target(scope, expression, column.type_oid, column.typmod, ASSIGNMENT, location)
     if made is None:
-        raise scope.shared.error(
-            f'column "{column.name}" is of type {type_name(scope, column.type_oid)} but expression is of type '
-            + type_name(scope, expression.type),
-            "42804",
-            location,
-            hint="You will need to rewrite or cast the expression.",
-        )
+        wanted, given = type_name(scope, column.type_oid), type_name(scope, expression.type)
+        message = f'column "{column.name}" is of type {wanted} but expression is of type {given}'
+        raise needs_cast(scope, message, location)
     return made
 
 
@@ -261,12 +259,8 @@ def _bind_default(shared: Shared, expression: str | Node, column: Column) -> Exp
     finally:
         shared.silent -= stored
     if made is None:
-        raise shared.error(
-            f'column "{column.name}" is of type {type_name(scope, column.type_oid)} but default expression is '
-            f"of type {type_name(scope, bound.type)}",
-            "42804",
-            hint="You will need to rewrite or cast the expression.",
-        )
+        wanted, given = type_name(scope, column.type_oid), type_name(scope, bound.type)
+        raise needs_cast(scope, f'column "{column.name}" is of type {wanted} but default expression is of type {given}')
     return made
 
 
@@ -284,8 +278,7 @@ def _bind_assigned(scope: Scope, node: Node) -> Expression:
     value = bind(scope, node["arg"])
     made = coerce_to_target(scope, value, node["type"], node["typmod"], ASSIGNMENT)
     if made is None:
-        message = f"cannot cast type {type_name(scope, value.type)} to {type_name(scope, node['type'])}"
-        raise scope.shared.error(message, "42846")
+        raise cannot_cast(scope, value.type, node["type"])
     if not node["collation"]:
         return made
     scope.shared.by_language = True

@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.dml.implication import implies
-from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
+from shardforge.sql.bind.expressions.casts import bind_condition, resolve_unknown
 from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.missing import missing_column
 from shardforge.sql.bind.scope import Node, Scope
@@ -60,8 +60,7 @@ def arbiters_of(
     elements = [_element(scope, table, item["IndexElem"], infer.get("location", 0)) for item in infer["indexElems"]]
     wanted: list[Expression] = []
     if "whereClause" in infer:
-        item = infer["whereClause"]
-        wanted = conjuncts(coerce_boolean(scope, bind_in(scope, item, "index_predicate"), "WHERE", location_of(item)))
+        wanted = conjuncts(bind_condition(scope, infer["whereClause"], "index_predicate", "WHERE"))
     found: dict[int, Arbiter] = {}
     for index in table.indexes:
         if index.admits_once and index.state in ("public", "newer") and index.name:

@@ -16,11 +16,12 @@ from msgspec.structs import replace
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dispatch import location_of
 from shardforge.sql.bind.dml.arbiters import Arbiter, arbiters_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target, optional_row, row_aliases
 from shardforge.sql.bind.dml.set_clause import (
     bind_set_clause,
+    bind_where,
     default_for_part,
     find_target_column,
     into_part,
@@ -28,7 +29,7 @@ from shardforge.sql.bind.dml.set_clause import (
 )
 from shardforge.sql.bind.dml.view_targets import ChangeTarget
 from shardforge.sql.bind.expressions.arrays import bind_row_items
-from shardforge.sql.bind.expressions.casts import UNTYPED, coerce_boolean
+from shardforge.sql.bind.expressions.casts import UNTYPED, bind_condition
 from shardforge.sql.bind.expressions.long_values import inserted_values, ordinary
 from shardforge.sql.bind.query.from_items import PRESENT, TABLE_OID
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
@@ -145,7 +146,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ())
 def _bind_copy_condition(scope: Scope, table: Table, alias: str, row: dict[int, ColumnId], node: Node) -> Expression:
     """Bind the WHERE clause of COPY FROM, which must not reference generated columns."""
     scope.namespace = [open_stored(scope, table, alias, row)]
-    bound = coerce_boolean(scope, bind_in(scope, node, "copy_where"), "WHERE", location_of(node))
+    bound = bind_condition(scope, node, "copy_where", "WHERE")
     used = references(bound)
     for column in table.columns:
         if column.generated is not None and not column.dropped and row[column.id] in used:
@@ -449,8 +450,5 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
     target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
     assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
     target.note(scope, [attnum for attnum, _ in assignments], "w")
-    where = None
-    if "whereClause" in node:
-        item = node["whereClause"]
-        where = coerce_boolean(scope, bind_in(scope, item, "where"), "WHERE", location_of(item))
+    where = bind_where(scope, node)
     return ConflictClause(arbiters, assignments, where, existing, excluded, assumed)

@@ -12,13 +12,13 @@ from dataclasses import replace
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.dispatch import bind_in, binds, location_of
+from shardforge.sql.bind.dispatch import binds
 from shardforge.sql.bind.dml.insert import bind_insert
 from shardforge.sql.bind.dml.returning import NEVER, bind_returning
 from shardforge.sql.bind.dml.set_clause import bind_set_clause
 from shardforge.sql.bind.dml.update import all_columns, open_rows
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, shown_rows, target_of, through_views
-from shardforge.sql.bind.expressions.casts import coerce_boolean
+from shardforge.sql.bind.expressions.casts import bind_condition
 from shardforge.sql.bind.query.from_clause import bind_item, lookup_relation
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, existing_row, new_rows
@@ -113,8 +113,7 @@ class _Sides:
         self._source_item, self._source = bind_item(scope, node["sourceRelation"])
         _check_names(scope, self._row, self._source)
         scope.namespace = [self._row, *self._source]
-        condition = node["joinCondition"]
-        self._on = coerce_boolean(scope, bind_in(scope, condition, "join"), "JOIN/ON", location_of(condition))
+        self._on = bind_condition(scope, node["joinCondition"], "join", "JOIN/ON")
         self._old = all_columns(scope, self._item)
         with scope.shared.env.needs.none():
             present = scope.use(self._item.presence(), scope, None)
@@ -139,8 +138,7 @@ class _Sides:
         if self._in_source is not None:
             tests.append(NullTest(self._in_source, negated=kind != _NO_SOURCE))
         if "condition" in clause:
-            node = clause["condition"]
-            tests.append(coerce_boolean(scope, bind_in(scope, node, "merge_when"), "WHEN", location_of(node)))
+            tests.append(bind_condition(scope, clause["condition"], "merge_when", "WHEN"))
         return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))
 
     def change(self, clause: Node, rows: Relation) -> _Change:

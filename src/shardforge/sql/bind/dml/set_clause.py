@@ -11,9 +11,9 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.expressions.arrays import bind_row_items
-from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, type_name
-from shardforge.sql.bind.expressions.coercion import element_of, part_of
-from shardforge.sql.bind.expressions.subscripts import bind_keys, bind_steps, subscript
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, bind_condition, coerce_to_target, needs_cast, type_name
+from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.expressions.subscripts import bind_keys, bind_steps, subscript, subscripted_type
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS, assign, bind_column_default
 from shardforge.sql.bind.tree import (
@@ -78,6 +78,11 @@ def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -
             assignments[column.id] = assign(scope, column, value, _site(entry["val"]))
     scope.clause = before
     return tuple(assignments.items())
+
+
+def bind_where(scope: Scope, node: Node) -> Expression | None:
+    """Bind the WHERE clause of UPDATE, DELETE or DO UPDATE. Returns None if there is none."""
+    return bind_condition(scope, node["whereClause"], "where", "WHERE") if "whereClause" in node else None
 
 
 def _site(node: Node) -> int | None:
@@ -205,13 +210,7 @@ def part_type(scope: Scope, column: Column, steps: list[Node], location: int | N
         return part_type(scope, _element(scope, column, subscripts, location), rest, location)
     if column.type_oid == oids.JSONB:
         return oids.JSONB
-    element = part_of(column.type_oid)
-    if not element:
-        raise scope.shared.error(
-            f"cannot subscript type {type_name(scope, column.type_oid)} because it does not support subscripting",
-            "42804",
-            location,
-        )
+    element = subscripted_type(scope, column.type_oid, location)
     if not any(step["A_Indices"].get("is_slice") for step in steps):
         return element
     if not element_of(column.type_oid):
@@ -259,13 +258,9 @@ def _into_field(
         site = _site(entry.get("val", {}))
         made = coerce_to_target(scope, value, field.type_oid, field.typmod, ASSIGNMENT, site)
         if made is None:
-            raise scope.shared.error(
-                f'subfield "{field.name}" is of type {type_name(scope, field.type_oid)} '
-                f"but expression is of type {type_name(scope, value.type)}",
-                "42804",
-                location,
-                hint="You will need to rewrite or cast the expression.",
-            )
+            wanted, given = type_name(scope, field.type_oid), type_name(scope, value.type)
+            message = f'subfield "{field.name}" is of type {wanted} but expression is of type {given}'
+            raise needs_cast(scope, message, location)
         args[place] = made
     return RowExpr(tuple(args), tuple(c.name for c in fields_of(row)), column.type_oid)
 
@@ -284,13 +279,8 @@ def into_part(
     wanted = part_type(scope, column, steps, place)
     made = coerce_to_target(scope, value, wanted, column.typmod, ASSIGNMENT, _site(entry.get("val", {})))
     if made is None:
-        raise scope.shared.error(
-            f'subscripted assignment to "{column.name}" requires type {type_name(scope, wanted)} '
-            f"but expression is of type {type_name(scope, value.type)}",
-            "42804",
-            place,
-            hint="You will need to rewrite or cast the expression.",
-        )
+        required = f'subscripted assignment to "{column.name}" requires type {type_name(scope, wanted)}'
+        raise needs_cast(scope, f"{required} but expression is of type {type_name(scope, value.type)}", place)
     indices = [step["A_Indices"] for step in steps]
     is_slice = any(step.get("is_slice") for step in indices)
     if column.type_oid == oids.JSONB:

@@ -8,12 +8,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardforge.sql.bind.definitions import select_of
-from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.revealed import revealed
-from shardforge.sql.bind.dml.set_clause import bind_set_clause
+from shardforge.sql.bind.dml.set_clause import bind_set_clause, bind_where
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, shown_rows
-from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import bind_from, key_of, open_view
@@ -81,13 +79,6 @@ def all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
     return found
 
 
-def _where(scope: Scope, node: Node) -> Expression | None:
-    if "whereClause" not in node:
-        return None
-    condition = node["whereClause"]
-    return coerce_boolean(scope, bind_in(scope, condition, "where"), "WHERE", location_of(condition))
-
-
 def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression | None) -> Relation:
     relation = _joined(source, conditions)
     return relation if where is None else Filter(relation, where)
@@ -111,7 +102,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
     source: RangeItem = item
     if "fromClause" in node:
         source = _bind_others(scope, visible, node["fromClause"])
-    where = _where(scope, node)
+    where = bind_where(scope, node)
     old = all_columns(scope, item)
     target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
     assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
@@ -157,7 +148,7 @@ def bind_delete(scope: Scope, node: Node) -> Delete:
     source: RangeItem = item
     if "usingClause" in node:
         source = _bind_others(scope, visible, node["usingClause"])
-    where = _where(scope, node)
+    where = bind_where(scope, node)
     row = all_columns(scope, item)
     index_expressions, index_predicates = bind_index_parts(scope.shared, table, row)
     outputs: tuple[OutputColumn, ...] | None = None

@@ -13,10 +13,15 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.dispatch import bind, bind_in, binds, location_of
+from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.expressions.calls import Arguments, complete_arguments, find_function
-from shardforge.sql.bind.expressions.casts import choose_common_type, coerce_boolean, coerce_to_common, resolve_unknown
+from shardforge.sql.bind.expressions.casts import (
+    bind_condition,
+    choose_common_type,
+    coerce_to_common,
+    resolve_unknown,
+)
 from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate
 from shardforge.sql.bind.placement import CLAUSES, check_aggregate
@@ -114,9 +119,7 @@ def _check_distinct(
 def bind_filter(scope: Scope, node: Node) -> Expression | None:
     """FILTER (WHERE ...)"""
     condition = node.get("agg_filter")
-    if condition is None:
-        return None
-    return coerce_boolean(scope, bind_in(scope, condition, "filter"), "FILTER", location_of(condition))
+    return None if condition is None else bind_condition(scope, condition, "filter", "FILTER")
 
 
 def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int) -> Expression:

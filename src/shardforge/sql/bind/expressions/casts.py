@@ -14,8 +14,9 @@ from operator import is_
 from typing import Any
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions import coercion as pathways
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.coercion import (
@@ -30,7 +31,7 @@ from shardforge.sql.bind.expressions.constants import by_column, read_literal
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.routines import proc_row
-from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import (
     ArrayCast,
     Call,
@@ -80,6 +81,17 @@ def type_name(scope: Scope, oid: int, typmod: int | None = None) -> str:
     row = pathways.element_of(oid) or oid
     relation = scope.shared.catalog.row_type(row) if row in ROW_OIDS or shown.startswith(UNNAMED) else None
     return shown if relation is None else relation.name + "[]" * (row != oid)
+
+
+def cannot_cast(scope: Scope, source: int, target: int, location: int | None = None, *, detail: str = "") -> QueryError:
+    """Error 42846, for a conversion that does not exist."""
+    message = f"cannot cast type {type_name(scope, source)} to {type_name(scope, target)}"
+    return scope.shared.error(message, "42846", location, detail=detail)
+
+
+def needs_cast(scope: Scope, message: str, location: int | None = None) -> QueryError:
+    """Error 42804, for a value that has no assignment cast to the required type."""
+    return scope.shared.error(message, "42804", location, hint="You will need to rewrite or cast the expression.")
 
 
 def array_over(scope: Scope, element: int, location: int | None) -> int:
@@ -232,7 +244,7 @@ def _as_other_row(scope: Scope, row: Expression, target: int) -> Expression:
         value = field_of(shared, row, *parts[column.name]) if column.name in parts else None
         made = None if value is None else coerce_to_target(scope, value, column.type_oid, -1, IMPLICIT)
         if made is None:
-            raise shared.error(f"cannot cast type {type_name(scope, row.type)} to {type_name(scope, target)}", "42846")
+            raise cannot_cast(scope, row.type, target)
         return made
 
     args = tuple(map(field, fields_of(wanted)))
@@ -250,24 +262,16 @@ def _record_to_row(
     given, count = expression.args, len(scope.shared.definition.columns(relation))
     many = len(given) > count
     if many or (len(given) < count and not scope.shared.is_stored):  # the type may have gained columns since
-        raise scope.shared.error(
-            f"cannot cast type record to {type_name(scope, target)}",
-            "42846",
-            location,
-            detail="Input has too many columns." if many else "Input has too few columns.",
-        )
+        detail = "Input has too many columns." if many else "Input has too few columns."
+        raise cannot_cast(scope, oids.RECORD, target, location, detail=detail)
     args = []
     for number, (column, value) in enumerate(by_column(scope.shared, relation, given), 1):
         arg = value or Const(None, column.type_oid, column.typmod)
         made = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
         if made is None:
-            raise scope.shared.error(
-                f"cannot cast type record to {type_name(scope, target)}",
-                "42846",
-                location,
-                detail=f"Cannot cast type {type_name(scope, arg.type)} to "
-                f"{type_name(scope, column.type_oid)} in column {number}.",
-            )
+            ends = f"{type_name(scope, arg.type)} to {type_name(scope, column.type_oid)}"
+            detail = f"Cannot cast type {ends} in column {number}."
+            raise cannot_cast(scope, oids.RECORD, target, location, detail=detail)
         args.append(made)
     return RowExpr(tuple(args), tuple(c.name for c in fields_of(relation)), target)
 
@@ -413,8 +417,7 @@ def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, l
     """Convert a value as CAST does. Raises: 42846 if there is no such cast."""
     made = coerce_to_target(scope, value, target, typmod, EXPLICIT, location)
     if made is None:
-        message = f"cannot cast type {type_name(scope, value.type)} to {type_name(scope, target)}"
-        raise scope.shared.error(message, "42846", location)
+        raise cannot_cast(scope, value.type, target, location)
     return made
 
 
@@ -436,6 +439,11 @@ def coerce_to_target(
         return expression if fits else None
     made = own or coerce_type(scope, expression, target, typmod, context, location)
     return coerce_typmod(made, typmod, context, scope)
+
+
+def bind_condition(scope: Scope, node: Node, clause: str, construct: str) -> Expression:
+    """Bind the condition of a clause. `construct` names it in errors."""
+    return coerce_boolean(scope, bind_in(scope, node, clause), construct, location_of(node))
 
 
 def coerce_boolean(scope: Scope, expression: Expression, construct: str, location: int | None) -> Expression:

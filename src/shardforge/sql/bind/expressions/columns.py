@@ -343,23 +343,19 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
         for offset, (own, type_oid, typmod) in enumerate(shape):
             if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
                 return named_field(scope.shared, base, offset, type_oid, typmod)
-        computed = None if base.type == oids.RECORD else call_on_row(scope, base, name, location)
-        if computed is not None:
-            return computed
-        if base.type == oids.RECORD:
-            raise scope.shared.error(f'could not identify column "{name}" in record data type', "42703", location)
-        raise scope.shared.error(
-            f'column "{name}" not found in data type {type_name(scope, base.type)}',
-            "42703",
-            location,
-        )
     if base.type == oids.RECORD:
         raise scope.shared.error(f'could not identify column "{name}" in record data type', "42703", location)
-    raise scope.shared.error(
-        f"column notation .{name} applied to type {type_name(scope, base.type)}, which is not a composite type",
-        "42809",
-        location,
-    )
+    if shape is None:
+        raise scope.shared.error(
+            f"column notation .{name} applied to type {type_name(scope, base.type)}, which is not a composite type",
+            "42809",
+            location,
+        )
+    computed = call_on_row(scope, base, name, location)
+    if computed is None:
+        message = f'column "{name}" not found in data type {type_name(scope, base.type)}'
+        raise scope.shared.error(message, "42703", location)
+    return computed
 
 
 def whole_row(scope: Scope, home: Scope, visible: NamespaceEntry, location: int | None) -> Expression:

@@ -44,30 +44,28 @@ def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
     ranges: dict[bool, int] = {}
     """The range type for anycompatiblerange (True) and for anyrange (False)."""
     for given, wanted in zip(actual, declared, strict=True):
+        non_array |= wanted == oids.ANYNONARRAY
+        if given == oids.UNKNOWN:
+            continue
         if wanted in _ELEMENTS:
-            non_array |= wanted == oids.ANYNONARRAY
-            if wanted == oids.ANYENUM and given != oids.UNKNOWN and not _is_enum(given):
+            if wanted == oids.ANYENUM and not _is_enum(given):
                 return False
-            if given != oids.UNKNOWN:
-                if element and given != element:
-                    return False
-                element = given
+            if element and given != element:
+                return False
+            element = given
         elif wanted == oids.ANYARRAY:
-            if given != oids.UNKNOWN:
-                if array and given != array:
-                    return False
-                array = given
+            if array and given != array:
+                return False
+            array = given
         elif wanted in _COMPATIBLES:
-            if given != oids.UNKNOWN:
-                if wanted == oids.ANYCOMPATIBLENONARRAY and _element(given):
-                    return False
-                compatible.append(given)
+            if wanted == oids.ANYCOMPATIBLENONARRAY and _element(given):
+                return False
+            compatible.append(given)
         elif wanted == oids.ANYCOMPATIBLEARRAY:
-            if given != oids.UNKNOWN:
-                if not _element(given):
-                    return False
-                compatible.append(_element(given))
-        elif wanted in _RANGES and given != oids.UNKNOWN:
+            if not _element(given):
+                return False
+            compatible.append(_element(given))
+        elif wanted in _RANGES:
             found = given if wanted in _PLAIN_RANGES else range_of(given)
             family = wanted in _COMPATIBLE_RANGES
             if not subtype_of(found) or ranges.setdefault(family, found) != found:
@@ -141,9 +139,9 @@ class _Solution:
         if not present:
             return
         if self.array:
-            self._reconcile()
+            self._reconcile("anyarray", self.array, self._array_element())
         if False in self.ranges:
-            self._reconcile_range(subtype_of(self.ranges[False]))
+            self._reconcile("anyrange", self.ranges[False], subtype_of(self.ranges[False]))
         if not self.element:
             raise QueryError("could not determine polymorphic type because input has type unknown", "42804")
         if self._non_array and _element(self.element):
@@ -162,16 +160,7 @@ class _Solution:
             raise QueryError(f"argument declared {name} is not a {kind} type but type {format_type(given)}", "42804")
         self._agree(name, self.ranges.setdefault(wanted in _COMPATIBLE_RANGES, found), found)
 
-    def _reconcile_range(self, inner: int) -> None:
-        if self.element and self.element != inner:
-            raise QueryError(
-                "argument declared anyrange is not consistent with argument declared anyelement",
-                "42804",
-                detail=f"{format_type(self.ranges[False])} versus {format_type(self.element)}",
-            )
-        self.element = inner
-
-    def _reconcile(self) -> None:
+    def _array_element(self) -> int:
         inner = _element(self.array)
         if self.array == oids.ANYARRAY:
             inner = oids.ANYELEMENT
@@ -180,11 +169,15 @@ class _Solution:
                 f"argument declared anyarray is not an array but type {format_type(self.array)}",
                 "42804",
             )
+        return inner
+
+    def _reconcile(self, name: str, container: int, inner: int) -> None:
+        """Resolve anyelement to `inner`, the element type of an argument of type `container`."""
         if self.element and self.element != inner:
             raise QueryError(
-                "argument declared anyarray is not consistent with argument declared anyelement",
+                f"argument declared {name} is not consistent with argument declared anyelement",
                 "42804",
-                detail=f"{format_type(self.array)} versus {format_type(self.element)}",
+                detail=f"{format_type(container)} versus {format_type(self.element)}",
             )
         self.element = inner
 

@@ -32,19 +32,13 @@ _Pair = tuple[Expression | None, Expression | None]
 def subscript(scope: Scope, base: Expression, steps: list[Node], location: int | None) -> Expression:
     """base[i][j:k]..."""
     if base.type == oids.JSONB:
-        return _json_subscript(scope, base, steps)
+        return Subscript(base, bind_keys(scope, steps), False, oids.JSONB)
     if base.type == oids.HSTORE and len(steps) == 1 and not steps[0].get("is_slice"):
         key = coerce_type(scope, bind(scope, steps[0]["uidx"]), oids.TEXT, -1, IMPLICIT, location)
         return call_function(scope.shared, _HSTORE_TEXT, (base, key), location)
     if base.type == oids.NAME and len(steps) == 1 and not steps[0].get("is_slice"):
         return _letter(scope, base, steps, location)
-    element = part_of(base.type)
-    if not element:
-        raise scope.shared.error(
-            f"cannot subscript type {type_name(scope, base.type)} because it does not support subscripting",
-            "42804",
-            location,
-        )
+    element = subscripted_type(scope, base.type, location)
     is_slice = any(step.get("is_slice") for step in steps)
     if is_slice and not element_of(base.type):
         raise scope.shared.error("slices of fixed-length arrays not implemented", "0A000", location)
@@ -53,6 +47,15 @@ def subscript(scope: Scope, base: Expression, steps: list[Node], location: int |
     pairs = bind_steps(scope, steps)
     result = base.type if is_slice else element
     return Subscript(base, pairs, is_slice, result, base.typmod)
+
+
+def subscripted_type(scope: Scope, container: int, location: int | None) -> int:
+    """The type of an element of `container`. Raises: 42804 if it does not support subscripts."""
+    element = part_of(container)
+    if not element:
+        message = f"cannot subscript type {type_name(scope, container)} because it does not support subscripting"
+        raise scope.shared.error(message, "42804", location)
+    return element
 
 
 def _letter(scope: Scope, name: Expression, steps: list[Node], location: int | None) -> Expression:
@@ -87,10 +90,6 @@ def _index(scope: Scope, node: Node | None) -> Expression | None:
     if made is None:
         raise scope.shared.error("array subscript must have type integer", "42804", location_of(node))
     return made
-
-
-def _json_subscript(scope: Scope, base: Expression, steps: list[Node]) -> Expression:
-    return Subscript(base, bind_keys(scope, steps), False, oids.JSONB)
 
 
 def bind_keys(scope: Scope, steps: list[Node]) -> tuple[_Pair, ...]:

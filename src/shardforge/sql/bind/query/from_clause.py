@@ -11,12 +11,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from shardforge.sql.bind.definitions import relation_of, select_of
-from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.environment import UNNAMED_SUBQUERY
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
+    bind_condition,
     choose_common_type,
-    coerce_boolean,
     coerce_to_common,
     coerce_to_target,
 )
@@ -474,11 +473,10 @@ def _mark_nullable(item: RangeItem) -> None:
 
 def _on(scope: Scope, node: Node, visible: list[NamespaceEntry]) -> Expression:
     outside, scope.namespace = scope.namespace, visible
-    clause, scope.clause = scope.clause, "join"
     try:
-        return coerce_boolean(scope, bind(scope, node), "JOIN/ON", location_of(node))
+        return bind_condition(scope, node, "join", "JOIN/ON")
     finally:
-        scope.namespace, scope.clause = outside, clause
+        scope.namespace = outside
 
 
 def _using_names(node: Node, left: list[RangeColumn], right: list[RangeColumn]) -> list[str] | None:

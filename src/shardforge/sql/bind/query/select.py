@@ -13,8 +13,8 @@ from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions.arrays import bind_row_items
 from shardforge.sql.bind.expressions.casts import (
+    bind_condition,
     choose_common_type,
-    coerce_boolean,
     coerce_to_common,
     coerce_to_specific,
     common_typmod,
@@ -106,9 +106,9 @@ def bind_simple(scope: Scope, node: Node) -> Select:
         define_windows(scope, node["windowClause"])
     select = Select(scope, source, bind_targets(scope, node.get("targetList", [])))
     if "whereClause" in node:
-        select.where = _condition(scope, node["whereClause"], "where", "WHERE")
+        select.where = bind_condition(scope, node["whereClause"], "where", "WHERE")
     if "havingClause" in node:
-        select.having = _condition(scope, node["havingClause"], "having", "HAVING")
+        select.having = bind_condition(scope, node["havingClause"], "having", "HAVING")
     if "sortClause" in node:
         _bind_sort(select, node["sortClause"])
     if "groupClause" in node:
@@ -125,10 +125,6 @@ def bind_simple(scope: Scope, node: Node) -> Select:
         _check_lockable(select, node)
         select.locks = bind_locking(scope, node["lockingClause"], source)
     return select
-
-
-def _condition(scope: Scope, node: Node, clause: str, word: str) -> Expression:
-    return coerce_boolean(scope, bind_in(scope, node, clause), word, location_of(node))
 
 
 def _bind_sort(select: Select, items: list[Node]) -> None:

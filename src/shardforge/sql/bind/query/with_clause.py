@@ -9,8 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shardforge.sql.bind.definitions import definition_of, marked
-from shardforge.sql.bind.expressions.casts import type_name
-from shardforge.sql.bind.expressions.coercion import common_type
+from shardforge.sql.bind.expressions.casts import choose_common_type, type_name
 from shardforge.sql.bind.query.search_clause import without_clauses
 from shardforge.sql.bind.query.select import bind_query, bind_simple
 from shardforge.sql.bind.query.set_operations import Branch
@@ -18,6 +17,7 @@ from shardforge.sql.bind.query.sorting import require_equality
 from shardforge.sql.bind.scope import CteEntry, Node, Scope
 from shardforge.sql.bind.tree import (
     Change,
+    ColumnRef,
     Cte,
     Expression,
     OutputColumn,
@@ -269,13 +269,7 @@ def _bind_step(scope: Scope, entry: CteEntry, node: Node, base: Query) -> Query:
 
 
 def _check_type(scope: Scope, entry: CteEntry, offset: int, step: Expression, base: OutputColumn) -> None:
-    found = common_type([base.type, step.type])
-    if isinstance(found, tuple):
-        left, right = found
-        raise scope.shared.error(
-            f"UNION types {type_name(scope, left)} and {type_name(scope, right)} cannot be matched",
-            "42804",
-        )
+    found = choose_common_type(scope, [ColumnRef(base.column, base.type), step], "UNION", ())
     wider = step.typmod if step.type == base.type else base.typmod
     if found != base.type or (base.typmod >= 0 and wider != base.typmod):
         raise scope.shared.error(

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
     EXPLICIT,
     call_function,
+    cannot_cast,
     coerce_to_target,
     resolve_unknown,
-    type_name,
 )
 from shardforge.sql.bind.expressions.coercion import category
 from shardforge.sql.bind.expressions.domains import in_domains
@@ -46,11 +45,6 @@ def format_of(scope: Scope, node: Node, oid: int, *, is_input: bool) -> str:
         hint = "Only UTF8 JSON encoding is supported."
         raise scope.shared.error("unsupported JSON encoding", "0A000", location, hint=hint)
     return "FORMAT JSON ENCODING UTF8"
-
-
-def _cannot_cast(scope: Scope, source: int, target: int, location: int | None) -> QueryError:
-    message = f"cannot cast type {type_name(scope, source)} to {type_name(scope, target)}"
-    return scope.shared.error(message, "42846", location)
 
 
 # ---- values --------------------------------------------------------------------------------------
@@ -89,7 +83,7 @@ def bind_document(scope: Scope, node: Node) -> Expression:
     value, words = _with_format(scope, node)
     made = _as_document(scope, value, words, oids.JSONB)
     if made is None:
-        raise _cannot_cast(scope, value.type, oids.JSONB, location_of(node["raw_expr"]))
+        raise cannot_cast(scope, value.type, oids.JSONB, location_of(node["raw_expr"]))
     return made
 
 
@@ -133,5 +127,5 @@ def returned(scope: Scope, document: Expression, target: WrittenType, words: str
         source = call_function(scope.shared, _CONVERT_TO, (IoCast(source, oids.TEXT), _UTF8))
     conversion = coerce_to_target(scope, source, target.oid, target.typmod, ASSIGNMENT)
     if conversion is None:
-        raise _cannot_cast(scope, document.type, target.oid, None)
+        raise cannot_cast(scope, document.type, target.oid)
     return JsonOutput(document, in_domains(scope.shared, conversion, target.domain), words, *target)
