@@ -9,7 +9,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_relation.c (ParseNamespaceItem).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
@@ -403,6 +403,16 @@ class Scope:
         while scope is not None:
             yield scope
             scope = scope.parent
+
+    def register(self, columns: Iterable[RangeColumn]) -> None:
+        """Record that these columns, which already have ids, belong to this query level."""
+        for column in columns:
+            assert column.id is not None
+            self.own[column.id] = column
+
+    def window_columns(self) -> set[ColumnId]:
+        """The result columns of the window function calls bound so far."""
+        return {column for window in self.windows for column, _ in window.calls}
 
     def leave(self, home: Scope, column: ColumnId) -> None:
         """Record a reference from this scope to a column of the enclosing scope `home`."""

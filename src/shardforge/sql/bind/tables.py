@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,7 +23,7 @@ from shardforge.sql.bind.expressions.casts import (
 from shardforge.sql.bind.expressions.collation import derivation, ordered
 from shardforge.sql.bind.inheritance import origin_of_check
 from shardforge.sql.bind.query.from_items import ROW_KEY, TABLE_OID, Pairs, RelationItem
-from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope, Shared
+from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope, Shared
 from shardforge.sql.bind.tree import (
     Collated,
     ColumnId,
@@ -72,25 +71,9 @@ class RowItem(RelationItem):
         super().__init__(alias, Values((), ()))
         self.xmax = ids.get(XMAX)
         self.owner = ids.get(TABLE_OID)
-        self.table = table
-        self.relation_id = table.id
-        self.relation_name = table.name
-        self.row_type = table.type_oid
-        self.columns = [
-            RangeColumn(
-                c.name,
-                c.type_oid,
-                c.typmod,
-                self,
-                table.id,
-                c.id,
-                ids[c.id],
-                hidden=c.hidden,
-                collation=c.collation,
-            )
-            for c in table.columns
-            if not c.dropped
-        ]
+        self._set_table(table)
+        for column in self.columns:
+            column.id = ids[column.attnum]
 
 
 def stored_columns(table: Table) -> list[Column]:
@@ -116,9 +99,7 @@ def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]
 def open_stored(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> NamespaceEntry:
     """A namespace entry for a supplied row, without expanding virtual columns."""
     item = RowItem(table, alias, ids)
-    for column in item.columns:
-        assert column.id is not None
-        scope.own[column.id] = column
+    scope.register(item.columns)
     return NamespaceEntry(alias, item.columns, item)
 
 
@@ -291,9 +272,11 @@ def _bind_next_value(scope: Scope, node: Node) -> Expression:
     return call_function(scope.shared, NEXTVAL, (Const(node["seqid"], oids.REGCLASS), Const(True, oids.BOOL)))
 
 
-@dataclass(slots=True)
-class TableParts:
-    """The expressions needed to store a row of a table, over that row's column ids."""
+class TableParts(NamedTuple):
+    """The expressions needed to store a row of a table, over that row's column ids.
+
+    The fields are in the same order as in `Insert` and `Update`.
+    """
 
     generated: tuple[tuple[int, Expression], ...]
     checks: tuple[tuple[str, Expression], ...]

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace as replace_fields
 from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,7 +21,6 @@ from shardforge.sql.bind.dispatch import location_of
 from shardforge.sql.bind.dml.arbiters import Arbiter, arbiters_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target, optional_row, row_aliases
 from shardforge.sql.bind.dml.set_clause import (
-    bind_set_clause,
     bind_where,
     default_for_part,
     find_target_column,
@@ -129,10 +129,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ())
         tuple(column.id for column in targets),
         tuple(defaults),
         row,
-        parts.generated,
-        parts.checks,
-        parts.index_expressions,
-        parts.index_predicates,
+        *parts,
         conflict,
         outputs,
         expressions,
@@ -199,12 +196,11 @@ def _whole_columns(
     return Project(source, outputs), tuple(column for column, _ in outputs), chosen
 
 
-class _Values:
+class _Values(NamedTuple):
     """The VALUES rows of an INSERT before defaults are filled in. None represents DEFAULT."""
 
-    def __init__(self, rows: list[list[Expression | None]], sites: list[list[int | None]]) -> None:
-        self.rows = rows
-        self.sites = sites
+    rows: list[list[Expression | None]]
+    sites: list[list[int | None]]
 
 
 def _bind_source(
@@ -447,8 +443,6 @@ def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictCl
     if not updating:
         return ConflictClause(arbiters, None, None, existing, excluded, assumed)
     scope.namespace.append(target.shown(scope, open_row(scope, table, "excluded", excluded)))
-    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
-    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
-    target.note(scope, [attnum for attnum, _ in assignments], "w")
+    assignments = target.bind_assignments(scope, node["targetList"])
     where = bind_where(scope, node)
     return ConflictClause(arbiters, assignments, where, existing, excluded, assumed)

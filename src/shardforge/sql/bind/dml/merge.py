@@ -15,7 +15,6 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import binds
 from shardforge.sql.bind.dml.insert import bind_insert
 from shardforge.sql.bind.dml.returning import NEVER, bind_returning
-from shardforge.sql.bind.dml.set_clause import bind_set_clause
 from shardforge.sql.bind.dml.update import all_columns, open_rows
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, shown_rows, target_of, through_views
 from shardforge.sql.bind.expressions.casts import bind_condition
@@ -184,9 +183,7 @@ class _Sides:
 
     def _update(self, clause: Node, rows: Relation) -> Update:
         scope, target, table = self._scope, self.target, self.target.table
-        target.check_written((entry["ResTarget"]["name"] for entry in clause["targetList"]), "UPDATE")
-        assignments = bind_set_clause(scope, target.assigned(), clause["targetList"], target.alias)
-        target.note(scope, [attnum for attnum, _ in assignments], "w")
+        assignments = target.bind_assignments(scope, clause["targetList"])
         row = new_row(scope.shared, table)
         parts = bind_parts(scope.shared, table, row)
         stored = open_row(scope, table, target.alias, row)
@@ -200,10 +197,7 @@ class _Sides:
             self._old,
             assignments,
             row,
-            parts.generated,
-            parts.checks,
-            parts.index_expressions,
-            parts.index_predicates,
+            *parts,
             *returned,
             target.check_options(scope, stored),
             tests,

@@ -9,7 +9,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.dml.view_columns import rules_due
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, target_of
 from shardforge.sql.bind.expressions.columns import find_relation
-from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.expressions.rows import note_shape
 from shardforge.sql.bind.query.from_clause import lookup_relation
 from shardforge.sql.bind.query.targets import bind_targets, resolve_unknown_targets
 from shardforge.sql.bind.scope import NamespaceEntry, Node, Scope
@@ -125,9 +125,6 @@ def bind_returning(
             owned = scope.own[expression.column]
             origin = (owned.table, owned.attnum)
         column = scope.shared.new_column()
-        if expression.type == oids.RECORD:
-            shape = fields_of(scope.shared, expression)
-            if shape is not None:
-                scope.shared.shapes[column] = shape
+        note_shape(scope.shared, column, expression)
         outputs.append(OutputColumn(column, target.name, expression.type, expression.typmod, *origin))
     return tuple(outputs), tuple(target.expression for target in targets)

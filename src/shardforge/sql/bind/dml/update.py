@@ -10,7 +10,7 @@ from dataclasses import replace
 from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.revealed import revealed
-from shardforge.sql.bind.dml.set_clause import bind_set_clause, bind_where
+from shardforge.sql.bind.dml.set_clause import bind_where
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, shown_rows
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
@@ -104,9 +104,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
         source = _bind_others(scope, visible, node["fromClause"])
     where = bind_where(scope, node)
     old = all_columns(scope, item)
-    target.check_written((entry["ResTarget"]["name"] for entry in node["targetList"]), "UPDATE")
-    assignments = bind_set_clause(scope, target.assigned(), node["targetList"], target.alias)
-    target.note(scope, [attnum for attnum, _ in assignments], "w")
+    assignments = target.bind_assignments(scope, node["targetList"])
     row = new_row(shared, table)
     parts = bind_parts(shared, table, row)
     stored = open_row(scope, table, target.alias, row)
@@ -127,10 +125,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
         old,
         assignments,
         row,
-        parts.generated,
-        parts.checks,
-        parts.index_expressions,
-        parts.index_predicates,
+        *parts,
         outputs,
         expressions,
         target.check_options(scope, stored),

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.dml.set_clause import bind_set_clause
 from shardforge.sql.bind.dml.view_columns import (
     columns_read,
     names_below,
@@ -31,7 +32,7 @@ from shardforge.sql.bind.dml.view_columns import (
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.known_columns import known_row, source_row
 from shardforge.sql.bind.query.from_clause import require_unrestricted
-from shardforge.sql.bind.scope import NamespaceEntry, RangeColumn, Scope
+from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tables import with_identities
 from shardforge.sql.bind.tree import AllowedRows, BooleanTest, Expression, Filter, Relation, RowTest
 from shardforge.sql.bind.walk import conjunction
@@ -115,6 +116,13 @@ class ChangeTarget:
             return self.named
         pairs = zip(self.named.columns, self.views[-1].columns, strict=True)
         return replace(self.named, columns=tuple(replace(column, default=own.default) for column, own in pairs))
+
+    def bind_assignments(self, scope: Scope, items: list[Node]) -> tuple[tuple[int, Expression], ...]:
+        """Bind a SET list, and require the UPDATE privilege on its columns."""
+        self.check_written((entry["ResTarget"]["name"] for entry in items), "UPDATE")
+        assignments = bind_set_clause(scope, self.assigned(), items, self.alias)
+        self.note(scope, [attnum for attnum, _ in assignments], "w")
+        return assignments
 
     def shown(self, scope: Scope, row: NamespaceEntry) -> NamespaceEntry:
         """A row of the table as the statement sees it."""

@@ -41,8 +41,8 @@ def bind_aggregate(
     row = found.row
     made = make_aggregate(scope, node, found, arguments, location)
     if row.oid < FIRST_USER_OID:
-        return _place(scope, made, row, location)
-    return folded(scope, found, made.args, _place(scope, collected(made), row, location), made.type)
+        return _place(scope, made, location)
+    return folded(scope, found, made.args, _place(scope, collected(made), location), made.type)
 
 
 def collected(made: AggregateCall) -> AggregateCall:
@@ -122,7 +122,7 @@ def bind_filter(scope: Scope, node: Node) -> Expression | None:
     return None if condition is None else bind_condition(scope, condition, "filter", "FILTER")
 
 
-def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int) -> Expression:
+def _place(scope: Scope, made: AggregateCall, location: int) -> Expression:
     """Register the call with its query level, and return a reference to its result."""
     home = _level_of(scope, made, location)
     check_aggregate(home, location)
@@ -131,12 +131,10 @@ def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int
             inner = scope.shared.location_of(part)
             raise scope.shared.error("aggregate function calls cannot be nested", "42803", inner)
     _check_contents(scope, home, made, location)
-    for column, other in home.aggregates.items():
-        if same(other, made) and not _volatile(made):
-            scope.leave(home, column)
-            return scope.shared.reference(column, made.type, made.typmod, location)
-    column = scope.shared.new_column()
-    home.aggregates[column] = made
+    column = next((own for own, other in home.aggregates.items() if same(other, made) and not _volatile(made)), None)
+    if column is None:
+        column = scope.shared.new_column()
+        home.aggregates[column] = made
     scope.leave(home, column)
     return scope.shared.reference(column, made.type, made.typmod, location)
 
@@ -153,7 +151,7 @@ def _level_of(scope: Scope, made: AggregateCall, location: int) -> Scope:
 
 
 def _check_contents(scope: Scope, home: Scope, made: AggregateCall, location: int) -> None:
-    windows = {column for window in home.windows for column, _ in window.calls}
+    windows = home.window_columns()
     for part in nodes(made):
         if isinstance(part, ColumnRef) and part.column in windows:
             raise scope.shared.error(
@@ -238,7 +236,7 @@ def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -
         False,
         args[:count],
     )
-    return _place(scope, made, found.row, location)
+    return _place(scope, made, location)
 
 
 def _hypothetical(scope: Scope, name: str, arguments: Arguments, count: int, location: int) -> tuple[Expression, ...]:

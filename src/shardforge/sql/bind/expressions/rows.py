@@ -12,6 +12,7 @@ from shardforge.sql.bind.tree import (
     Call,
     Case,
     Coalesce,
+    ColumnId,
     ColumnRef,
     Expression,
     Param,
@@ -76,6 +77,12 @@ def fields_of(shared: Shared, expression: Expression) -> Fields | None:
     if isinstance(expression, Subquery) and expression.kind == "scalar":
         return shared.shapes.get(expression.query.outputs[0].column)
     return None
+
+
+def note_shape(shared: Shared, column: ColumnId, expression: Expression) -> None:
+    """Record the fields of an output column whose value is an anonymous row, if they are known."""
+    if expression.type == oids.RECORD and (shape := fields_of(shared, expression)) is not None:
+        shared.shapes[column] = shape
 
 
 def known_fields(shared: Shared, expression: Expression) -> Fields | None:

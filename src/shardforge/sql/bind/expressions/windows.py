@@ -76,7 +76,7 @@ def bind_window_call(
 
 
 def _check_contents(scope: Scope, args: tuple[Expression, ...], condition: Expression | None, location: int) -> None:
-    windows = {column for window in scope.windows for column, _ in window.calls}
+    windows = scope.window_columns()
     for part in nodes((args, condition) if condition is not None else args):
         if isinstance(part, ColumnRef) and part.column in windows:
             inner = scope.shared.location_of(part)
@@ -145,7 +145,7 @@ def _make(scope: Scope, node: Node, name: str | None) -> WindowDefinition:
 def _window_expression(scope: Scope, node: Node) -> Expression:
     """Bind a PARTITION BY or ORDER BY expression. An integer is a constant here, not a column position."""
     made = resolve_unknown(scope, bind_in(scope, node, "window"), location_of(node))
-    windows = {column for window in scope.windows for column, _ in window.calls}
+    windows = scope.window_columns()
     for part in nodes(made):
         if isinstance(part, ColumnRef) and part.column in windows:
             raise scope.shared.error(

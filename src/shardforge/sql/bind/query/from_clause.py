@@ -37,7 +37,6 @@ from shardforge.sql.bind.query.sampling import sample
 from shardforge.sql.bind.row_security import visible_rows
 from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import (
-    BoolOp,
     Coalesce,
     ColumnId,
     ColumnRef,
@@ -48,7 +47,7 @@ from shardforge.sql.bind.tree import (
     Relation,
     Values,
 )
-from shardforge.sql.bind.walk import columns_of, references
+from shardforge.sql.bind.walk import columns_of, conjunction, references
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.large_objects import PAGES, tables_of
@@ -174,8 +173,7 @@ def bind_range_var(scope: Scope, node: Node) -> RangeItem:
             if isinstance(relation, Table | View):
                 item.places = name_columns(scope.shared.definition, relation, item.columns)
     item.aliased = alias_node is not None
-    if alias_node is not None and "colnames" in alias_node:
-        rename_columns(scope, item, alias_node)
+    rename_columns(scope, item, alias_node)
     return item
 
 
@@ -271,7 +269,7 @@ def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
     item.relation_id = view.id
     item.relation_name = view.name
     item.row_type = view.type_oid
-    _own(scope, item)
+    scope.register(item.columns)
     return item
 
 
@@ -306,13 +304,6 @@ def _locked(scope: Scope, alias: str | None, query: Node) -> Node:
     return {**query, "lockingClause": [*query.get("lockingClause", ()), *clauses]}
 
 
-def _own(scope: Scope, item: RangeItem) -> None:
-    """Register the columns that already have ids as belonging to this query level."""
-    for column in item.columns:
-        if column.id is not None:
-            scope.own[column.id] = column
-
-
 def _bind_cte(scope: Scope, name: str, alias: str, location: int) -> RangeItem | None:
     entry = scope.find_cte(name)
     if entry is None:
@@ -337,7 +328,7 @@ def _bind_cte(scope: Scope, name: str, alias: str, location: int) -> RangeItem |
         column = item.columns[position].id
         if column is not None:
             scope.shared.shapes[column] = shape
-    _own(scope, item)
+    scope.register(item.columns)
     return item
 
 
@@ -378,7 +369,7 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
     item.aliased = True
     item.lateral = lateral
     rename_columns(scope, item, alias_node)
-    _own(scope, item)
+    scope.register(item.columns)
     return item
 
 
@@ -519,9 +510,7 @@ def _using(
         assert test is not None, "= yields boolean"
         tests.append(test)
         merged.append(_merge(scope, kind, name, (a, x), (b, y)))
-    if not tests:
-        return None
-    return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))
+    return conjunction(tests)
 
 
 def _merge(

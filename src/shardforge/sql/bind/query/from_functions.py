@@ -99,9 +99,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
         columns.append(RangeColumn("ordinality", oids.INT8, -1, item, 0, len(columns) + 1, ordinality))
         item.places.append(columns[-1])
     item.columns = columns
-    for column in columns:
-        assert column.id is not None
-        scope.own[column.id] = column
+    scope.register(columns)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
 
@@ -152,7 +150,7 @@ def bind_table_construct(scope: Scope, kind: str, node: Node) -> RangeItem:
         RangeColumn(column.name, column.type, column.typmod, item, 0, place + 1, ids[place])
         for place, column in enumerate(columns)
     ]
-    scope.own.update(zip(ids, item.columns, strict=True))
+    scope.register(item.columns)
     return item
 
 
@@ -251,6 +249,6 @@ def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
     ]
     ids = tuple(column.id for column in columns if column.id is not None)
     item.columns = columns
-    scope.own.update(zip(ids, columns, strict=True))
+    scope.register(columns)
     scan = FunctionScan((Param(slot, oids.RECORD_ARRAY),), (ids,))
     return item

@@ -80,6 +80,18 @@ class RangeItem(ABC):
         self.lateral = False
         """Whether it can reference columns of the items to its left."""
 
+    def _set_table(self, table: Table) -> None:
+        """Give the item the identity and the columns of a table."""
+        self.table = table
+        self.relation_id = table.id
+        self.relation_name = table.name
+        self.row_type = table.type_oid
+        self.columns = [
+            RangeColumn(c.name, c.type_oid, c.typmod, self, table.id, c.id, hidden=c.hidden, collation=c.collation)
+            for c in table.columns
+            if not c.dropped
+        ]
+
     def system_column(self, name: str, attnum: int, type_oid: int) -> RangeColumn:
         """Get or create a column that `*` omits."""
         found = self.system.get(attnum)
@@ -132,15 +144,7 @@ class TableItem(RangeItem):
         self.compute: Callable[[Callable[[Pairs], Relation], Pairs, set[ColumnId]], Relation] | None = None
         """Adds virtual columns to the stored ones: `tables.with_virtual_columns`."""
         self._virtual = {column.id for column in table.columns if column.virtual}
-        self.table = table
-        self.relation_id = table.id
-        self.relation_name = table.name
-        self.row_type = table.type_oid
-        self.columns = [
-            RangeColumn(c.name, c.type_oid, c.typmod, self, table.id, c.id, hidden=c.hidden, collation=c.collation)
-            for c in table.columns
-            if not c.dropped
-        ]
+        self._set_table(table)
 
     def presence(self) -> RangeColumn:
         """The row key, which every stored row has."""

@@ -5,6 +5,8 @@ Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformGroupClause).
 
 from __future__ import annotations
 
+import math
+
 from shardforge.sql.bind.dispatch import location_of
 from shardforge.sql.bind.expressions.casts import resolve_unknown
 from shardforge.sql.bind.query.grouping import MAX_SETS, Keys, Set, combine, cube, rollup
@@ -27,10 +29,7 @@ def bind_group_clause(
             parts += [[(offset,)] for offset in _offsets(scope, item, targets, keys)]
     if plain:
         return None
-    count = 1
-    for part in parts:
-        count *= len(part)
-    if count > MAX_SETS:
+    if math.prod(map(len, parts)) > MAX_SETS:
         raise scope.shared.error(f"too many grouping sets present (maximum {MAX_SETS})", "54001")
     return combine(parts, distinct=distinct)
 

@@ -11,8 +11,7 @@ expand_grouping_sets), parse_clause.c (transformGroupClause).
 from __future__ import annotations
 
 import itertools
-from dataclasses import fields, is_dataclass, replace
-from functools import cache
+from dataclasses import is_dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
 from shardforge.sql.bind.equality import same
@@ -27,7 +26,7 @@ from shardforge.sql.bind.tree import (
     Relation,
     Subquery,
 )
-from shardforge.sql.bind.walk import EXPRESSIONS, has_set, nodes, references
+from shardforge.sql.bind.walk import EXPRESSIONS, field_names, has_set, nodes, references
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.relations import VirtualTable
 
@@ -109,23 +108,16 @@ class Regrouping:
         self._extra: dict[ColumnId, ColumnId] = {}
         self._made: set[ColumnId] = {column for column, _ in self.keys}
         self._common = self._common_keys()
-        self._kept = {c for window in scope.windows for c, _ in window.calls}
-        self._kept |= scope.aggregates.keys() | scope.grouping.keys()
+        self._kept = scope.window_columns() | scope.aggregates.keys() | scope.grouping.keys()
         self._depth = 0
         self._detail = ""
         """The detail that is added to an error about a column."""
 
     def _common_keys(self) -> set[ColumnId]:
         """Plain columns that are in every grouping set."""
-        offsets = set(range(len(self.keys)))
-        for each in self.sets or ():
-            offsets &= set(each)
-        found = set()
-        for offset in offsets:
-            key = self.keys[offset][1]
-            if isinstance(key, ColumnRef):
-                found.add(key.column)
-        return found
+        offsets = set(range(len(self.keys))).intersection(*(self.sets or ()))
+        keys = (self.keys[offset][1] for offset in offsets)
+        return {key.column for key in keys if isinstance(key, ColumnRef)}
 
     def target(self, target: Target) -> Expression:
         """Rewrite a select list entry over the groups."""
@@ -152,7 +144,7 @@ class Regrouping:
         if isinstance(value, Subquery):
             return self._subquery(value)
         updates = {}
-        for name in _names(type(value)):
+        for name in field_names(type(value)) or ():
             inner = getattr(value, name)
             if isinstance(inner, tuple) or is_dataclass(inner):
                 changed = self.apply(inner)
@@ -275,8 +267,3 @@ def _is_constant(expression: Expression) -> bool:
         isinstance(part, (ColumnRef, Subquery)) or (isinstance(part, Call) and (part.volatile != "i" or part.retset))
         for part in nodes(expression)
     )
-
-
-@cache
-def _names(kind: Any) -> tuple[str, ...]:
-    return tuple(field.name for field in fields(kind))

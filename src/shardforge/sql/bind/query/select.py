@@ -20,7 +20,7 @@ from shardforge.sql.bind.expressions.casts import (
     common_typmod,
 )
 from shardforge.sql.bind.expressions.long_values import ordinary, query_values
-from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.expressions.rows import note_shape
 from shardforge.sql.bind.expressions.windows import define_windows
 from shardforge.sql.bind.query.from_clause import bind_from
 from shardforge.sql.bind.query.from_items import RangeItem, RelationItem
@@ -118,7 +118,7 @@ def bind_simple(scope: Scope, node: Node) -> Select:
     select.grouped = bool("groupClause" in node or select.having is not None or scope.aggregates or scope.grouping)
     if "distinctClause" in node:
         _bind_distinct(select, node["distinctClause"])
-    _bind_limit(select, node)
+    select.limit = bind_limit(scope, node)
     if scope.resolve_unknowns:
         resolve_unknown_targets(scope, select.targets)
     if "lockingClause" in node:
@@ -132,8 +132,7 @@ def _bind_sort(select: Select, items: list[Node]) -> None:
     for item in items:
         sort = item["SortBy"]
         target = find_target(scope, sort["node"], select.targets, "order")
-        if target.expression.type == oids.UNKNOWN:
-            resolve_unknown_targets(scope, [target])
+        resolve_unknown_targets(scope, [target])
         select.sort.append((target, sort_key(scope, target.expression, sort, location_of(sort["node"]))))
 
 
@@ -143,8 +142,7 @@ def _bind_distinct(select: Select, items: list[Node]) -> None:
         sites: list[int | None] = []
         for item in items:
             target = find_target(scope, item, select.targets, "distinct_on")
-            if target.expression.type == oids.UNKNOWN:
-                resolve_unknown_targets(scope, [target])
+            resolve_unknown_targets(scope, [target])
             if target not in select.distinct_on:
                 select.distinct_on.append(target)
                 sites.append(location_of(item))
@@ -180,15 +178,8 @@ def _check_distinct_on(select: Select, sites: list[int | None]) -> None:
             )
 
 
-def _bind_limit(select: Select, node: Node) -> None:
-    limit, offset = bind_limit(select.scope, node)
-    if limit is not None or offset is not None:
-        ties = node.get("limitOption") == "LIMIT_OPTION_WITH_TIES"
-        select.limit = (limit, offset, ties)
-
-
-def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression | None]:
-    """LIMIT and OFFSET."""
+def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression | None, bool] | None:
+    """(LIMIT, OFFSET, whether WITH TIES is specified), or None if neither clause restricts the rows."""
     ties = node.get("limitOption") == "LIMIT_OPTION_WITH_TIES"
     found: list[Expression | None] = []
     for key, clause in (("limitCount", "limit"), ("limitOffset", "offset")):
@@ -204,7 +195,8 @@ def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression 
         if ties and clause == "limit" and isinstance(made, Const) and made.value is None:
             raise scope.shared.error("row count cannot be null in FETCH FIRST ... WITH TIES clause", "2201W")
         found.append(None if isinstance(made, Const) and made.value is None else made)
-    return found[0], found[1]
+    limit, offset = found
+    return None if limit is None and offset is None else (limit, offset, ties)
 
 
 def _check_lockable(select: Select, node: Node) -> None:
@@ -239,15 +231,13 @@ def _bind_values(scope: Scope, node: Node) -> Select:
         RangeColumn(f"column{i}", type_oid, typmod, item, 0, i, column)
         for i, (column, (type_oid, typmod)) in enumerate(zip(columns, types, strict=True), 1)
     ]
-    for column in item.columns:
-        assert column.id is not None
-        scope.own[column.id] = column
+    scope.register(item.columns)
     scope.namespace.append(NamespaceEntry(item.alias, item.columns, item))
     targets = [Target(scope.use(c, scope, None), c.name, None) for c in item.columns]
     select = Select(scope, item, targets)
     if "sortClause" in node:
         _bind_sort(select, node["sortClause"])
-    _bind_limit(select, node)
+    select.limit = bind_limit(scope, node)
     if "lockingClause" in node:
         raise scope.shared.error("FOR UPDATE cannot be applied to VALUES", "0A000")
     return select
@@ -363,13 +353,9 @@ def _top(select: Select, relation: Relation) -> Query:
     shared = scope.shared
     for target in select.targets:
         target.id = shared.new_column()
-        expression = target.expression
         if target.written is not None:
             shared.ungrouped[target.id] = target.written
-        if expression.type == oids.RECORD:
-            shape = fields_of(shared, expression)
-            if shape is not None:
-                shared.shapes[target.id] = shape
+        note_shape(shared, target.id, target.expression)
         _note_origin(scope, target)
     outputs = tuple((t.id, t.expression) for t in select.targets if t.id is not None)
     if select.locks is not None:

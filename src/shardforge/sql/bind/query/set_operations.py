@@ -165,10 +165,9 @@ def bind_set_operation(scope: Scope, node: Node) -> Query:
     relation = query.root
     if "sortClause" in node:
         relation = Sort(relation, _sort(scope, node["sortClause"], query))
-    limit, offset = bind_limit(scope, node)
-    if limit is not None or offset is not None:
-        ties = node.get("limitOption") == "LIMIT_OPTION_WITH_TIES"
-        relation = Limit(relation, limit, offset, ties)
+    limit = bind_limit(scope, node)
+    if limit is not None:
+        relation = Limit(relation, *limit)
     return Query(relation, query.outputs)
 
 

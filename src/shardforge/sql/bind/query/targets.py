@@ -121,7 +121,7 @@ def check_group_target(scope: Scope, target: Target) -> None:
     used = references(target.expression)
     if used & scope.aggregates.keys():
         raise scope.shared.error("aggregate functions are not allowed in GROUP BY", "42803", target.location)
-    if any(column in used for window in scope.windows for column, _ in window.calls):
+    if used & scope.window_columns():
         raise scope.shared.error("window functions are not allowed in GROUP BY", "42P20", target.location)
 
 
