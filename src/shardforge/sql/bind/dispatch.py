@@ -40,7 +40,7 @@ def bind(scope: Scope, node: Node) -> Expression:
                 return bind(scope, node)
         handler = _handlers.get(name)
         if handler is None:
-            raise unsupported(f"{_SHOWN.get(name, name)}", position=scope.shared.position(inner.get("location")))
+            raise unsupported(name, position=scope.shared.position(inner.get("location")))
         bound = handler(scope, inner)
         if bound.type >= FIRST_ROW_TYPE:
             scope.shared.meet_type(bound.type)
@@ -66,9 +66,6 @@ def bind_instead(scope: Scope, node: Node, meant: Node) -> Expression:
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.replacements[id(node)] = meant
     return bind(scope, marked(meant, scope.shared.definition))
-
-
-_SHOWN = {"CurrentOfExpr": "WHERE CURRENT OF"}
 
 
 def location_of(node: Node) -> int | None:

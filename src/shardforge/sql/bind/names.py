@@ -9,24 +9,6 @@ from shardforge.sql.bind.scope import Node
 
 UNNAMED = "?column?"
 
-_VALUE_NAMES = {
-    "SVFOP_CURRENT_DATE": "current_date",
-    "SVFOP_CURRENT_TIME": "current_time",
-    "SVFOP_CURRENT_TIME_N": "current_time",
-    "SVFOP_CURRENT_TIMESTAMP": "current_timestamp",
-    "SVFOP_CURRENT_TIMESTAMP_N": "current_timestamp",
-    "SVFOP_LOCALTIME": "localtime",
-    "SVFOP_LOCALTIME_N": "localtime",
-    "SVFOP_LOCALTIMESTAMP": "localtimestamp",
-    "SVFOP_LOCALTIMESTAMP_N": "localtimestamp",
-    "SVFOP_CURRENT_ROLE": "current_role",
-    "SVFOP_CURRENT_USER": "current_user",
-    "SVFOP_USER": "user",
-    "SVFOP_SESSION_USER": "session_user",
-    "SVFOP_CURRENT_CATALOG": "current_catalog",
-    "SVFOP_CURRENT_SCHEMA": "current_schema",
-}
-
 
 def column_name(node: Node) -> str:
     """The name of an output column without an alias."""
@@ -68,7 +50,7 @@ def _choose(node: Node) -> tuple[str | None, int]:
         if kind == "MinMaxExpr":
             return ("least" if inner.get("op") == "IS_LEAST" else "greatest"), 2
         if kind == "SQLValueFunction":
-            return _VALUE_NAMES[inner.get("op", "SVFOP_CURRENT_DATE")], 2
+            return inner.get("op", "SVFOP_CURRENT_DATE").removeprefix("SVFOP_").removesuffix("_N").lower(), 2
         if kind == "XmlExpr":
             found = inner["op"].removeprefix("IS_").lower()
             return (found, 2) if found.startswith("xml") else (None, 0)

@@ -39,7 +39,7 @@ def member_array(scope: Scope, left: int, members: Members) -> Const | None:
     values = members.values
     types = _types(values)
     common = common_type([left, *types.values()])
-    if not isinstance(common, int) or common == oids.RECORD or not array_type_of(common):
+    if not isinstance(common, int) or common == oids.RECORD:
         return None
     return _array(scope, values, types, common)
 

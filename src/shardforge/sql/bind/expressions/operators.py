@@ -400,16 +400,13 @@ def _in_list(scope: Scope, node: Node) -> Expression:
             else:
                 constants.append((e, at))
     tests = []
-    if len(constants) > 1:
-        made = _in_array(scope, names, left, constants, use_or, location)
-        if made is None:
-            others = [e for e, _ in bound]
-        else:
-            tests.append(made)
-            if (meanings := scope.shared.env.meanings) is not None:
-                meanings.listed[id(node)] = [not _has_own_column(scope, e) for e, _ in bound]
-    else:
+    made = _in_array(scope, names, left, constants, use_or, location) if len(constants) > 1 else None
+    if made is None:
         others = [e for e, _ in bound]
+    else:
+        tests.append(made)
+        if (meanings := scope.shared.env.meanings) is not None:
+            meanings.listed[id(node)] = [not _has_own_column(scope, e) for e, _ in bound]
     tests += [make_operator(scope, names, left, e, location) for e in others]
     return _joined(tests, use_or)
 
@@ -544,19 +541,8 @@ def _bind_null_test(scope: Scope, node: Node) -> Expression:
     return NullTest(argument, negated, row)
 
 
-_BOOLEAN_TESTS = {
-    "IS_TRUE": ("true", False),
-    "IS_NOT_TRUE": ("true", True),
-    "IS_FALSE": ("false", False),
-    "IS_NOT_FALSE": ("false", True),
-    "IS_UNKNOWN": ("unknown", False),
-    "IS_NOT_UNKNOWN": ("unknown", True),
-}
-
-
 @binds("BooleanTest")
 def _bind_boolean_test(scope: Scope, node: Node) -> Expression:
-    test, negated = _BOOLEAN_TESTS[node.get("booltesttype", "IS_TRUE")]
-    words = f"IS {'NOT ' if negated else ''}{test.upper()}"
+    words = node.get("booltesttype", "IS_TRUE").replace("_", " ")  # such as "IS NOT TRUE"
     argument = coerce_boolean(scope, bind(scope, node["arg"]), words, location_of(node["arg"]))
-    return BooleanTest(argument, test, negated)
+    return BooleanTest(argument, words.split()[-1].lower(), negated=words.startswith("IS NOT"))

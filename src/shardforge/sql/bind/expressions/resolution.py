@@ -115,11 +115,9 @@ def _by_category_of_unknowns[C: _HasTypes](
         for candidate in candidates:
             oid = candidate.types[i]
             own = category_of(oid)
-            if not slot:
-                slot, has_preferred = own, is_preferred(oid)
-            elif own == slot:
+            if own == slot:
                 has_preferred = has_preferred or is_preferred(oid)
-            elif own == "S":
+            elif not slot or own == "S":
                 slot, has_preferred = own, is_preferred(oid)
             else:
                 conflict = True
