@@ -12,6 +12,7 @@ from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.routines import syntax
+from shardforge.sql.routines.conditions import states_of
 from shardforge.sql.routines.reader import Reader, TypeOf
 from shardforge.sql.routines.syntax import Body, Dynamic, Fragment, Into, Statement, Target
 from shardforge.sql.routines.variables import Names, Variable
@@ -130,7 +131,7 @@ class Parser(Reader):
                     if name == "others":
                         others = True
                     else:
-                        states.update(self.condition(name))
+                        states.update(states_of(name))
                 if not self.accept("or"):
                     break
             self.expect("then")
@@ -146,8 +147,7 @@ class Parser(Reader):
             if self.accept("null"):
                 self.expect_sign(";")
                 continue
-            statement = self._statement()
-            body.append(statement)
+            body.append(self._statement())
         return body
 
     def _statement(self) -> Statement:
@@ -273,16 +273,14 @@ class Parser(Reader):
 
     def _foreach(self, line: int) -> Statement:
         label = self._labels[-1][0]
-        targets = [self.target(self.dotted_name())]
-        while self.accept_sign(","):
-            targets.append(self.target(self.dotted_name()))
+        targets = self.targets()
         depth = 0
         if self.accept("slice"):
             depth = int(self.take("number").text)
         self.expect("in")
         self.expect("array")
         array = self.sql("loop")
-        return syntax.Foreach(line, label, Into(tuple(targets)), depth, array, self._loop_body())
+        return syntax.Foreach(line, label, Into(targets), depth, array, self._loop_body())
 
     def _exit(self, line: int) -> Statement:
         again = self.before.is_word("continue")
@@ -321,8 +319,7 @@ class Parser(Reader):
             return syntax.Raise(line, "", "", "", None, [], [])
         level = "exception"
         if self.token.is_word(*_LEVELS):
-            level = self.token.text
-            self.advance()
+            level = self.advance().text
         condition, name, message = "", "", None
         arguments: list[Fragment] = []
         if self.token.kind == "string":
@@ -337,7 +334,7 @@ class Parser(Reader):
             condition = name = self.sqlstate()
         elif self.token.is_name and not self.token.is_word("using"):
             name = self.name()
-            condition = self.condition(name)[0]
+            condition = states_of(name)[0]
         options: list[tuple[str, Fragment]] = []
         if self.accept("using"):
             while True:
@@ -451,8 +448,7 @@ class Parser(Reader):
         move = self.before.is_word("move")
         direction, count = "next", None
         if self.token.is_word(*_DIRECTIONS):
-            direction = self.token.text
-            self.advance()
+            direction = self.advance().text
             if direction in ("absolute", "relative"):
                 count = self.sql("from", "in", keep=True)
             elif direction in ("forward", "backward") and not self.token.is_word("from", "in"):

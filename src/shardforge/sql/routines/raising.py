@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_raise, exec_stmt_
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from shardforge.errors import QueryError
@@ -33,16 +34,7 @@ _FIELDS: Final = {
 async def _message(frame: Frame, statement: syntax.Raise) -> str:
     assert statement.message is not None, "there is a format"
     values = [shown(*await value_of(frame, fragment), frame.context) for fragment in statement.arguments]
-    parts = statement.message.split("%")
-    made, place = [parts[0]], 1
-    while place < len(parts):
-        if parts[place] == "" and place + 1 < len(parts):  # %%
-            made += ["%", parts[place + 1]]
-            place += 2
-        else:
-            made += [values.pop(0), parts[place]]
-            place += 1
-    return "".join(made)
+    return re.sub(r"%%?", lambda found: "%" if found[0] == "%%" else values.pop(0), statement.message)
 
 
 async def do_raise(frame: Frame, statement: syntax.Raise) -> None:

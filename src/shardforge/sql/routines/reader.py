@@ -12,7 +12,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.parse import parse
-from shardforge.sql.routines.conditions import checked_state, states_of
+from shardforge.sql.routines.conditions import checked_state
 from shardforge.sql.routines.scanner import Token, scan
 from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import CursorQuery, Names, Variable
@@ -171,10 +171,6 @@ class Reader:
         """Read a SQLSTATE."""
         return checked_state(self.string())
 
-    def condition(self, name: str) -> tuple[str, ...]:
-        """The SQLSTATEs of a condition's name."""
-        return states_of(name)
-
     def diagnostic(self, *, stacked: bool) -> str:
         """Read an item of GET DIAGNOSTICS. Raises: 42601."""
         token = self.advance()
@@ -200,13 +196,9 @@ class Reader:
                 raise self.unexpected()
             if depth == 0 and token.kind in ("word", "sign") and token.text in ends:
                 break
-            if token.is_sign("(", "["):
+            if token.is_sign("(", "[") or token.is_word("case"):
                 depth += 1
-            elif token.is_sign(")", "]"):
-                depth -= 1
-            elif token.is_word("case"):
-                depth += 1
-            elif token.is_word("end"):
+            elif token.is_sign(")", "]") or token.is_word("end"):
                 depth -= 1
             self.at += 1
         text = self.text_since(start)
@@ -300,10 +292,14 @@ class Reader:
         strict = self.token.is_word("strict") and not self._tokens[self.at + 1].is_sign(",", ".", ";")
         if strict:
             self.at += 1
+        return Into(self.targets(), strict)
+
+    def targets(self) -> tuple[Target, ...]:
+        """Read a comma-separated list of targets."""
         targets = [self.target(self.dotted_name())]
         while self.accept_sign(","):
             targets.append(self.target(self.dotted_name()))
-        return Into(tuple(targets), strict)
+        return tuple(targets)
 
     # ---- declarations ----------------------------------------------------------------------------
 
