@@ -17,6 +17,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fields_of
 from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.databases import rename_database
 from shardforge.sql.ddl.extensions.altering import move_extension
@@ -58,7 +59,7 @@ from shardforge.sql.ddl.views.rules import rename_rule
 from shardforge.sql.stored.not_nulls import not_null_named
 
 Stored = Table | View | Sequence
-_KIND: Final[dict[str, tuple[type, ...]]] = {
+ALTERED_KINDS: Final[dict[str, tuple[type, ...]]] = {
     "OBJECT_TABLE": (
         Table,
         View,
@@ -70,36 +71,6 @@ _KIND: Final[dict[str, tuple[type, ...]]] = {
     "OBJECT_SEQUENCE": (Sequence,),
     "OBJECT_FOREIGN_TABLE": (),  # foreign tables cannot exist, but IF EXISTS may name one
     "OBJECT_INDEX": (IndexRelation, Table, View, Sequence),
-}
-_TAG = {
-    "OBJECT_TABLE": "ALTER TABLE",
-    "OBJECT_VIEW": "ALTER VIEW",
-    "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
-    "OBJECT_SEQUENCE": "ALTER SEQUENCE",
-    "OBJECT_INDEX": "ALTER INDEX",
-    "OBJECT_FOREIGN_TABLE": "ALTER FOREIGN TABLE",
-    "OBJECT_SCHEMA": "ALTER SCHEMA",
-    "OBJECT_DATABASE": "ALTER DATABASE",
-    "OBJECT_ROLE": "ALTER ROLE",
-    "OBJECT_TYPE": "ALTER TYPE",
-    "OBJECT_DOMAIN": "ALTER DOMAIN",
-    "OBJECT_FUNCTION": "ALTER FUNCTION",
-    "OBJECT_TRIGGER": "ALTER TRIGGER",
-    "OBJECT_POLICY": "ALTER POLICY",
-    "OBJECT_RULE": "ALTER RULE",
-    "OBJECT_PROCEDURE": "ALTER PROCEDURE",
-    "OBJECT_ROUTINE": "ALTER ROUTINE",
-    "OBJECT_AGGREGATE": "ALTER AGGREGATE",
-    "OBJECT_LARGEOBJECT": "ALTER LARGE OBJECT",
-    "OBJECT_COLLATION": "ALTER COLLATION",
-    "OBJECT_STATISTIC_EXT": "ALTER STATISTICS",
-    "OBJECT_TSCONFIGURATION": "ALTER TEXT SEARCH CONFIGURATION",
-    "OBJECT_TSDICTIONARY": "ALTER TEXT SEARCH DICTIONARY",
-    "OBJECT_PUBLICATION": "ALTER PUBLICATION",
-    "OBJECT_SUBSCRIPTION": "ALTER SUBSCRIPTION",
-    "OBJECT_OPERATOR": "ALTER OPERATOR",
-    "OBJECT_OPCLASS": "ALTER OPERATOR CLASS",
-    "OBJECT_OPFAMILY": "ALTER OPERATOR FAMILY",
 }
 _TYPES: Final[dict[str, type[Domain] | None]] = {"OBJECT_TYPE": None, "OBJECT_DOMAIN": Domain}
 _ROUTINES = ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE")
@@ -114,7 +85,7 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | No
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
         raise system_catalog(found)
-    if not isinstance(found, _KIND[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
+    if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
         raise refuse_kind(found, WORDS[kind])
     return found
 
@@ -124,17 +95,13 @@ async def rename(ddl: Ddl, node: Node) -> str:
     kind, name = node["renameType"], checked_name(node["newname"])
     if kind == "OBJECT_COLUMN":
         await _rename_column(ddl, node, name)
-        return _TAG[node["relationType"]]
-    if kind == "OBJECT_ATTRIBUTE":
+    elif kind == "OBJECT_ATTRIBUTE":
         await rename_attribute(ddl, node, name, _rename_with_descendants)
-        return "ALTER TYPE"
-    if kind == "OBJECT_TABCONSTRAINT":
+    elif kind == "OBJECT_TABCONSTRAINT":
         await _rename_constraint(ddl, node, name)
-        return "ALTER TABLE"
-    if kind == "OBJECT_DOMCONSTRAINT":
+    elif kind == "OBJECT_DOMCONSTRAINT":
         await rename_domain_constraint(ddl, strings(node["object"]["List"]["items"]), node["subname"], name)
-        return "ALTER DOMAIN"
-    if kind == "OBJECT_SCHEMA":
+    elif kind == "OBJECT_SCHEMA":
         await rename_schema(ddl, node["subname"], name)
     elif kind == "OBJECT_DATABASE":
         await rename_database(ddl, node["subname"], name)
@@ -152,7 +119,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
         await rename_routine(ddl, node["object"]["ObjectWithArgs"], kind, name)
     elif kind in NAMED:
         await rename_object(ddl, name_parts(node["object"]), NAMED[kind], name)
-    elif kind in _KIND:
+    elif kind in ALTERED_KINDS:
         found = find_altered(ddl, node, kind)
         if isinstance(found, IndexRelation):
             await rename_index(ddl, found, name)
@@ -160,7 +127,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
             await _rename_relation(ddl, found, name)
     else:
         raise unsupported(f"ALTER {sql_words(kind)} RENAME")
-    return _TAG[kind]
+    return command_name({"RenameStmt": node})
 
 
 async def _rename_relation(ddl: Ddl, relation: Stored, name: str) -> None:
@@ -184,9 +151,8 @@ async def _rename_with_descendants(ddl: Ddl, found: Table | View, node: Node, na
     members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
-    await _rename_column_of(ddl, found, node["subname"], name)
-    for member in members:
-        await _rename_column_of(ddl, member, node["subname"], name)
+    for relation in (found, *members):
+        await _rename_column_of(ddl, relation, node["subname"], name)
 
 
 async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) -> None:
@@ -224,9 +190,8 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
     members = renamed_along(ddl, found, node)
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
-    await _rename_constraint_of(ddl, found, node["subname"], name)
-    for member in members:
-        await _rename_constraint_of(ddl, member, node["subname"], name)
+    for relation in (found, *members):
+        await _rename_constraint_of(ddl, relation, node["subname"], name)
 
 
 async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> None:
@@ -263,27 +228,25 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
     kind = node["objectType"]
     if kind in _TYPES:
         await move_type(ddl, strings(node["object"]["List"]["items"]), node["newschema"], _TYPES[kind])
-        return _TAG[kind]
-    if kind == "OBJECT_EXTENSION":
+    elif kind == "OBJECT_EXTENSION":
         await move_extension(ddl, node["object"]["String"]["sval"], node["newschema"])
-        return "ALTER EXTENSION"
-    if kind in _ROUTINES:
+    elif kind in _ROUTINES:
         await move_routine(ddl, node["object"]["ObjectWithArgs"], kind, node["newschema"])
-        return _TAG[kind]
-    if kind in NAMED:
+    elif kind in NAMED:
         await move_object(ddl, name_parts(node["object"]), NAMED[kind], node["newschema"])
-        return _TAG[kind]
-    if kind == "OBJECT_OPERATOR":
+    elif kind == "OBJECT_OPERATOR":
         await move_operator(ddl, node["object"]["ObjectWithArgs"], node["newschema"])
-        return _TAG[kind]
-    if kind not in _KIND:
+    elif kind not in ALTERED_KINDS:
         raise unsupported(f"ALTER {sql_words(kind)} SET SCHEMA")
-    found = find_altered(ddl, node, kind)
-    if found is None:
-        return _TAG[kind]
+    elif (found := find_altered(ddl, node, kind)) is not None:
+        await _move_relation(ddl, found, node["newschema"])
+    return f"ALTER {sql_words(kind)}"
+
+
+async def _move_relation(ddl: Ddl, found: Stored | IndexRelation, schema_name: str) -> None:
     if isinstance(found, IndexRelation):
         raise refuse_kind(found, "table, view, or sequence")
-    schema = ddl.catalog.schema_for_lookup(node["newschema"], ddl.search_path)
+    schema = ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
     relation: Any = await ddl.lock_exclusively(found)
     if isinstance(relation, Sequence) and relation.owned_by is not None:
         table = ddl.existing_table(relation.owned_by[0])  # an owned sequence is dropped with its table
@@ -295,7 +258,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
     if bool(schema.temporary_session) != bool(relation.temporary_session):
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
     if schema.id == relation.schema_id:
-        return _TAG[kind]
+        return
     moved = [relation, *ddl.catalog.sequences_of(relation)]
     names = [r.name for r in moved]
     if isinstance(relation, Table):
@@ -304,7 +267,6 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         if ddl.catalog.relation_in(schema, name) is not None:
             raise QueryError(f'relation "{name}" already exists in schema "{schema.name}"', "42P07")
     await ddl.put(*(replace(r, schema_id=schema.id, version=r.version + 1) for r in moved))
-    return _TAG[kind]
 
 
 async def alter_owner(ddl: Ddl, node: Node) -> str:
@@ -330,4 +292,4 @@ async def alter_owner(ddl: Ddl, node: Node) -> str:
         await own_operator(ddl, node["object"]["ObjectWithArgs"], owner.id)
     else:
         raise unsupported(f"ALTER {sql_words(kind)} OWNER TO")
-    return _TAG[kind]
+    return f"ALTER {sql_words(kind)}"

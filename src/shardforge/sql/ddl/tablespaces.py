@@ -9,14 +9,10 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import sql_words
 
 DEFAULT_TABLESPACE: Final = "pg_default"
 _GLOBAL: Final = "pg_global"
-_TAGS: Final = {
-    "OBJECT_TABLE": "ALTER TABLE",
-    "OBJECT_INDEX": "ALTER INDEX",
-    "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
-}
 
 
 def check_tablespace(name: str) -> None:
@@ -35,4 +31,4 @@ async def move_all(ddl: Ddl, node: Node) -> str:
         if name == _GLOBAL:
             raise QueryError("cannot move relations in to or out of pg_global tablespace", "22023")
         check_tablespace(name)
-    return _TAGS[node["objtype"]]
+    return f"ALTER {sql_words(node['objtype'])}"

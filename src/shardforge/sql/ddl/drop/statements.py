@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
-from shardforge.sql.catalog.kinds import Change, IndexRelation, Relation, StoredRelation
+from shardforge.sql.catalog.descriptors import Database, ForeignKey, Role, Routine, Schema, Sequence, Table, View
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor, IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.publishing import publications
@@ -33,11 +34,13 @@ from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import dropped_object, name_parts
 from shardforge.sql.ddl.names import (
+    KINDS,
     WORDS,
     is_of_kind,
     refuse_kind,
     shown,
     split_name,
+    sql_words,
     strings,
     system_catalog,
 )
@@ -57,28 +60,10 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 type Drop = Callable[[Ddl, Node], Awaitable[str]]
 
-_TAGS: Final = {
-    "OBJECT_TABLE": "DROP TABLE",
-    "OBJECT_VIEW": "DROP VIEW",
-    "OBJECT_MATVIEW": "DROP MATERIALIZED VIEW",
-    "OBJECT_INDEX": "DROP INDEX",
-    "OBJECT_SEQUENCE": "DROP SEQUENCE",
-    "OBJECT_SCHEMA": "DROP SCHEMA",
-    "OBJECT_TYPE": "DROP TYPE",
-    "OBJECT_DOMAIN": "DROP DOMAIN",
-    "OBJECT_EXTENSION": "DROP EXTENSION",
-    "OBJECT_FUNCTION": "DROP FUNCTION",
-    "OBJECT_PROCEDURE": "DROP PROCEDURE",
-    "OBJECT_ROUTINE": "DROP ROUTINE",
-    "OBJECT_AGGREGATE": "DROP AGGREGATE",
-    "OBJECT_PUBLICATION": "DROP PUBLICATION",
-    "OBJECT_OPCLASS": "DROP OPERATOR CLASS",
-    "OBJECT_OPFAMILY": "DROP OPERATOR FAMILY",
-    "OBJECT_COLLATION": "DROP COLLATION",
-    "OBJECT_STATISTIC_EXT": "DROP STATISTICS",
-    "OBJECT_TSCONFIGURATION": "DROP TEXT SEARCH CONFIGURATION",
-    "OBJECT_TSDICTIONARY": "DROP TEXT SEARCH DICTIONARY",
-}
+_ROUTINES: Final = ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE")
+_NON_RELATIONS: Final = frozenset(
+    {"OBJECT_SCHEMA", "OBJECT_TYPE", "OBJECT_DOMAIN", "OBJECT_EXTENSION", *_ROUTINES, *NAMED}
+)
 
 
 async def _drop_operators(ddl: Ddl, node: Node) -> str:
@@ -93,59 +78,56 @@ async def _drop_operators(ddl: Ddl, node: Node) -> str:
     return "DROP OPERATOR"
 
 
-_OF_TABLES: Final[dict[str, tuple[Drop, str]]] = {
-    "OBJECT_TRIGGER": (drop_trigger, "DROP TRIGGER"),
-    "OBJECT_POLICY": (drop_policy, "DROP POLICY"),
-    "OBJECT_RULE": (drop_rule, "DROP RULE"),
-    "OBJECT_OPERATOR": (_drop_operators, "DROP OPERATOR"),
-    "OBJECT_CAST": (drop_cast, "DROP CAST"),
+_OF_TABLES: Final[dict[str, Drop]] = {
+    "OBJECT_TRIGGER": drop_trigger,
+    "OBJECT_POLICY": drop_policy,
+    "OBJECT_RULE": drop_rule,
+    "OBJECT_OPERATOR": _drop_operators,
+    "OBJECT_CAST": drop_cast,
 }
 
 
 async def drop(ddl: Ddl, node: Node) -> str:
     """Execute DROP. Objects of unsupported kinds cannot exist, so they yield 42704 or a notice."""
-    kind = node["removeType"]
+    kind, cascade = node["removeType"], node.get("behavior") == "DROP_CASCADE"
     if kind in _OF_TABLES:
-        function, tag = _OF_TABLES[kind]
         with skipping(ddl, node):
-            await function(ddl, node)
-        return tag
-    if kind not in _TAGS:
-        return drop_absent(ddl, node, kind)
-    cascade = node.get("behavior") == "DROP_CASCADE"
-    missing_ok = bool(node.get("missing_ok"))
-    if kind in ("OBJECT_TYPE", "OBJECT_DOMAIN"):
-        await _drop_types(ddl, node, cascade=cascade, missing_ok=missing_ok)
-        return _TAGS[kind]
-    if kind == "OBJECT_EXTENSION":
-        await _drop_extensions(ddl, node, cascade=cascade, missing_ok=missing_ok)
-        return _TAGS[kind]
-    if kind in ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE"):
-        await _drop_routines(ddl, node, kind, cascade=cascade, missing_ok=missing_ok)
-        return _TAGS[kind]
-    if kind in NAMED:
-        await _drop_named(ddl, node, kind, cascade=cascade, missing_ok=missing_ok)
-        return _TAGS[kind]
-    if kind == "OBJECT_SCHEMA":
-        await _drop_schemas(ddl, node, cascade=cascade, missing_ok=missing_ok)
-        return _TAGS[kind]
-    if kind == "OBJECT_INDEX":
-        indexes = list(dropped_indexes(ddl, node))
+            await _OF_TABLES[kind](ddl, node)
+    elif kind == "OBJECT_INDEX":
+        indexes = dropped_indexes(ddl, node)
         await drop_indexes(ddl, indexes, cascade=cascade)
         for index in indexes:
             await drop_users_of_index(ddl, index, cascade=cascade)
-        return _TAGS[kind]
-    found = _relations(ddl, node)
+    elif kind in KINDS or kind in _NON_RELATIONS:
+        plan = _plan_of(ddl, node)
+        names = [_described(ddl, found) for found in plan.descriptors()]
+        await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
+    else:
+        return drop_absent(ddl, node, kind)
+    return f"DROP {sql_words(kind)}"
+
+
+def _plan_of(ddl: Ddl, node: Node) -> DropPlan:
+    """Build a plan of the objects that a DROP names, without their dependents."""
     plan = DropPlan()
-    for relation in found:
-        assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
-        if isinstance(relation, Sequence) and relation.identity and relation.owned_by is not None:
-            raise _required(ddl, relation)
-        plan.relations[relation.id] = relation
-    names = [describe(ddl, relation) for relation in plan.relations.values()]
-    what = names[0] if len(names) == 1 else "desired object(s)"
-    await carry_out(ddl, plan, what, cascade=cascade)
-    return _TAGS[kind]
+    if node["removeType"] in KINDS:
+        for relation in _relations(ddl, node):
+            assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
+            if isinstance(relation, Sequence) and relation.identity and relation.owned_by is not None:
+                raise _required(ddl, relation)
+            plan.add(relation)
+    else:
+        for item in node["objects"]:
+            if (found := _non_relation(ddl, node, item)) is not None:
+                plan.add(found)
+    return plan
+
+
+def _described(ddl: Ddl, found: Descriptor) -> str:
+    assert not isinstance(found, Database | Role), "a plan never drops them"
+    if isinstance(found, Schema | Extension):
+        return f"{KIND_OF[type(found)]} {found.name}"
+    return describe(ddl, found)
 
 
 def _relations(ddl: Ddl, node: Node) -> list[Relation]:
@@ -210,71 +192,45 @@ def _required(ddl: Ddl, sequence: Sequence) -> QueryError:
     )
 
 
-async def _drop_schemas(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
-    plan = DropPlan()
-    for item in node["objects"]:
-        name = item["String"]["sval"]
-        schema = ddl.catalog.schema_by_name(name)
-        if schema is None:
-            ddl.skip_missing(f'schema "{name}" does not exist', "3F000", missing_ok=missing_ok)
-            continue
-        if name in SYSTEM_SCHEMAS:
-            raise QueryError(f"cannot drop schema {name} because it is required by the database system", "2BP01")
-        plan.schemas[schema.id] = schema
-    names = [f"schema {schema.name}" for schema in plan.schemas.values()]
-    what = names[0] if len(names) == 1 else "desired object(s)"
-    await carry_out(ddl, plan, what, cascade=cascade)
+def _non_relation(ddl: Ddl, node: Node, item: Node) -> Descriptor | None:
+    """Resolve one name in a DROP of objects other than relations. Returns None if IF EXISTS skips it."""
+    kind, missing_ok = node["removeType"], bool(node.get("missing_ok"))
+    if kind in NAMED:
+        return dropped_object(ddl, name_parts(item), NAMED[kind], missing_ok=missing_ok)
+    if kind in _ROUTINES:
+        return _routine(ddl, node, item["ObjectWithArgs"], missing_ok=missing_ok)
+    if kind == "OBJECT_SCHEMA":
+        return _schema(ddl, item["String"]["sval"], missing_ok=missing_ok)
+    if kind == "OBJECT_EXTENSION":
+        return _extension(ddl, item["String"]["sval"], missing_ok=missing_ok)
+    return dropped_type(ddl, item["TypeName"], domain=kind == "OBJECT_DOMAIN", missing_ok=missing_ok)
 
 
-async def _drop_types(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
-    plan = DropPlan()
-    for item in node["objects"]:
-        domain = node["removeType"] == "OBJECT_DOMAIN"
-        found = dropped_type(ddl, item["TypeName"], domain=domain, missing_ok=missing_ok)
-        if found is not None:
-            plan.types[found.id] = found
-    names = [describe(ddl, found) for found in plan.types.values()]
-    what = names[0] if len(names) == 1 else "desired object(s)"
-    await carry_out(ddl, plan, what, cascade=cascade)
+def _schema(ddl: Ddl, name: str, *, missing_ok: bool) -> Schema | None:
+    schema = ddl.catalog.schema_by_name(name)
+    if schema is None:
+        ddl.skip_missing(f'schema "{name}" does not exist', "3F000", missing_ok=missing_ok)
+    elif name in SYSTEM_SCHEMAS:
+        raise QueryError(f"cannot drop schema {name} because it is required by the database system", "2BP01")
+    return schema
 
 
-async def _drop_extensions(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
-    plan = DropPlan()
-    for item in node["objects"]:
-        name = item["String"]["sval"]
-        if missing_ok and not is_installed(ddl, name):
-            ddl.notice(f'extension "{name}" does not exist, skipping')
-        else:
-            found = find_extension(ddl, name)
-            plan.extensions[found.id] = found
-    names = [f"extension {found.name}" for found in plan.extensions.values()]
-    await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
+def _extension(ddl: Ddl, name: str, *, missing_ok: bool) -> Extension | None:
+    if missing_ok and not is_installed(ddl, name):
+        ddl.notice(f'extension "{name}" does not exist, skipping')
+        return None
+    return find_extension(ddl, name)
 
 
-async def _drop_routines(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing_ok: bool) -> None:
-    plan = DropPlan()
-    for item in node["objects"]:
-        routine = None
-        with skipping(ddl, node):
-            routine = find_routine(ddl, item["ObjectWithArgs"], kind, missing_ok=missing_ok)
-        if routine is not None and routine.kind == "a" and kind == "OBJECT_FUNCTION":
-            hint = "Use DROP AGGREGATE to drop aggregate functions."
-            raise QueryError(f'"{routine.name}" is an aggregate function', "42809", hint=hint)
-        if routine is not None:
-            plan.routines[routine.id] = routine
-    names = [describe(ddl, routine) for routine in plan.routines.values()]
-    what = names[0] if len(names) == 1 else "desired object(s)"
-    await carry_out(ddl, plan, what, cascade=cascade)
-
-
-async def _drop_named(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing_ok: bool) -> None:
-    plan = DropPlan()
-    for item in node["objects"]:
-        found = dropped_object(ddl, name_parts(item), NAMED[kind], missing_ok=missing_ok)
-        if found is not None:
-            plan.objects[found.id] = found
-    names = [describe(ddl, found) for found in plan.objects.values()]
-    await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
+def _routine(ddl: Ddl, node: Node, target: Node, *, missing_ok: bool) -> Routine | None:
+    kind = node["removeType"]
+    routine = None
+    with skipping(ddl, node):
+        routine = find_routine(ddl, target, kind, missing_ok=missing_ok)
+    if routine is not None and routine.kind == "a" and kind == "OBJECT_FUNCTION":
+        hint = "Use DROP AGGREGATE to drop aggregate functions."
+        raise QueryError(f'"{routine.name}" is an aggregate function', "42809", hint=hint)
+    return routine
 
 
 async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:

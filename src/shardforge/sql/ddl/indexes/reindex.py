@@ -41,13 +41,6 @@ from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.staleness import has_stale_key
 
-_WORDS: Final = {
-    "REINDEX_OBJECT_INDEX": "REINDEX INDEX",
-    "REINDEX_OBJECT_TABLE": "REINDEX TABLE",
-    "REINDEX_OBJECT_SCHEMA": "REINDEX SCHEMA",
-    "REINDEX_OBJECT_SYSTEM": "REINDEX SYSTEM",
-    "REINDEX_OBJECT_DATABASE": "REINDEX DATABASE",
-}
 _ONE_RELATION: Final = ("REINDEX_OBJECT_INDEX", "REINDEX_OBJECT_TABLE")
 _OPTIONS: Final = {"concurrently", "tablespace"} | ignored_options("CLUSTER, REINDEX")
 
@@ -67,6 +60,7 @@ def plan(ddl: Ddl, node: Node) -> Plan:
     options = _options(node)
     concurrently = "concurrently" in options
     kind = node["kind"]
+    command = f"REINDEX {kind.removeprefix('REINDEX_OBJECT_')}"
     if concurrently and kind == "REINDEX_OBJECT_SYSTEM":
         raise _of_catalogs()
     if kind in _ONE_RELATION:
@@ -86,9 +80,9 @@ def plan(ddl: Ddl, node: Node) -> Plan:
             tables = list(with_partitions(ddl.catalog, found)) if isinstance(found, Table) else []
             rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
             partitioned = len(tables) > 1
-        apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind] if partitioned else ""
+        apart = "REINDEX CONCURRENTLY" if concurrently else command if partitioned else ""
     else:
-        apart = "REINDEX CONCURRENTLY" if concurrently else _WORDS[kind]
+        apart = "REINDEX CONCURRENTLY" if concurrently else command
         tables = [] if kind == "REINDEX_OBJECT_SYSTEM" else list(_owned_tables(ddl, node))
         rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
     return Plan(rebuilds, apart, concurrently, "verbose" in options)

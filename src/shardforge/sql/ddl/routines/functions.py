@@ -31,6 +31,7 @@ from shardforge.sql.ddl.names import (
     checked_name,
     schema_or_temporary,
     split_name,
+    sql_words,
     strings,
 )
 from shardforge.sql.ddl.routines.bodies import with_bindings
@@ -60,12 +61,6 @@ _VOLATILITY: Final = {"immutable": "i", "stable": "s", "volatile": "v"}
 _PARALLEL: Final = {"safe": "s", "restricted": "r", "unsafe": "u"}
 _OF_PROCEDURES: Final = ("as", "language", "security", "set", "transform")
 _KINDS: Final = {"OBJECT_FUNCTION": "f", "OBJECT_PROCEDURE": "p", "OBJECT_ROUTINE": "fpa", "OBJECT_AGGREGATE": "a"}
-_WORDS: Final = {
-    "OBJECT_FUNCTION": "function",
-    "OBJECT_PROCEDURE": "procedure",
-    "OBJECT_ROUTINE": "routine",
-    "OBJECT_AGGREGATE": "aggregate",
-}
 
 
 # ---- CREATE --------------------------------------------------------------------------------------
@@ -378,7 +373,7 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
     """Resolve an ObjectWithArgs node to a routine. Raises: 42883, 42725, 42809."""
     names = strings(target["objname"])
     schema, name = split_name(ddl, names)
-    word = _WORDS[kind]
+    word = sql_words(kind).lower()
     found = list(candidates(ddl, schema, name))
     if target.get("args_unspecified"):
         text, absent = f'could not find a {word} named "{name}"', f"{word} {'.'.join(names)}() does not exist"
@@ -482,4 +477,4 @@ async def alter_routine(ddl: Ddl, node: Node) -> str:
     if old.kind == "a":
         raise QueryError(f'"{old.name}" is an aggregate function', "42809")
     await ddl.put(replace(_attributes(ddl, node["actions"], old), version=old.version + 1))
-    return f"ALTER {_WORDS[kind].upper()}"
+    return f"ALTER {sql_words(kind)}"

@@ -22,7 +22,7 @@ from shardforge.sql.catalog.routines import Known, inputs
 from shardforge.sql.catalog.snapshot import PG_CATALOG, PG_TOAST, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_droppable
-from shardforge.sql.ddl.names import shown, split_name, strings
+from shardforge.sql.ddl.names import shown, split_name, sql_words, strings
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
@@ -50,8 +50,7 @@ async def define(ddl: Ddl, node: Node) -> str:
     if node["kind"] in _OTHERS:
         return await _OTHERS[node["kind"]](ddl, node)
     if node["kind"] != "OBJECT_OPERATOR":
-        kind = node["kind"].removeprefix("OBJECT_").replace("_", " ")
-        raise unsupported(f"CREATE {kind.replace('TS', 'TEXT SEARCH ')}")
+        raise unsupported(f"CREATE {sql_words(node['kind'])}")
     schema_name, name = split_name(ddl, strings(node["defnames"]))
     schema = (
         ddl.catalog.creation_schema(ddl.search_path)

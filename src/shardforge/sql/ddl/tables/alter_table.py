@@ -19,7 +19,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.alter_object import find_altered
+from shardforge.sql.ddl.alter_object import ALTERED_KINDS, find_altered
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
@@ -53,15 +53,6 @@ from shardforge.sql.ddl.views.rules import enable_rule
 
 _TYPE_PASS: Final = 1
 Command = Callable[[Ddl, Table, Node], Awaitable[Table]]
-
-_TAGS: Final = {
-    "OBJECT_TABLE": "ALTER TABLE",
-    "OBJECT_INDEX": "ALTER INDEX",
-    "OBJECT_VIEW": "ALTER VIEW",
-    "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
-    "OBJECT_SEQUENCE": "ALTER SEQUENCE",
-    "OBJECT_FOREIGN_TABLE": "ALTER FOREIGN TABLE",
-}
 
 
 async def _nothing(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -169,17 +160,18 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
 
 async def _alter(ddl: Ddl, node: Node) -> str:
     kind = node.get("objtype", "OBJECT_TABLE")
-    if kind not in _TAGS:
-        raise unsupported(f"ALTER {sql_words(kind)}")
+    tag = f"ALTER {sql_words(kind)}"
+    if kind not in ALTERED_KINDS:
+        raise unsupported(tag)
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     found = find_altered(ddl, node, kind)
     if found is None:
-        return _TAGS[kind]
+        return tag
     if kind == "OBJECT_INDEX" and not isinstance(found, IndexRelation):
         raise refuse_kind(found, "index")
     if not isinstance(found, Table):
         await _other_relation(ddl, found, commands)
-        return _TAGS[kind]
+        return tag
     if found.query is not None:
         _check_materialized(found, commands)
     for command in commands:
@@ -208,7 +200,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
             table = ddl.catalog.table_by_id(table.id) or table
         if command["subtype"] in ("AT_AddColumn", "AT_AddConstraint"):
             table = await not_null.store_names(ddl, table)
-    return _TAGS[kind]
+    return tag
 
 
 _OF_MATERIALIZED: Final = frozenset(
