@@ -160,6 +160,11 @@ class Ddl:
             raise QueryError(message, sqlstate)
         self.notice(f"{message}, skipping", sqlstate)
 
+    def require_owner(self, found: Descriptor) -> None:
+        """Raise 42501 unless the user owns the object."""
+        if self.ctx.access is not None:
+            ownership.require_owner(self.ctx.access, found)
+
     def forbid_in_block(self, statement: str) -> None:
         """Raise 25001 if the session is in a transaction block."""
         if self.ctx.in_block:

@@ -17,7 +17,6 @@ from shardforge.sql.ddl import database_locales
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
-from shardforge.sql.ddl.privileges.ownership import require_owner
 from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.session_defaults import settings_from
 from shardforge.sql.parse.options import constant_text, options_by_name
@@ -130,8 +129,7 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
 async def refresh_collation_version(ddl: Ddl, node: Node) -> str:
     """ALTER DATABASE ... REFRESH COLLATION VERSION. A no-op, because versions are recorded per index."""
     database = database_named(ddl, node["dbname"])
-    if ddl.ctx.access is not None:
-        require_owner(ddl.ctx.access, database)
+    ddl.require_owner(database)
     ddl.notice("version has not changed")
     return "ALTER DATABASE"
 
@@ -177,8 +175,7 @@ async def rename_database(ddl: Ddl, old: str, new: str) -> None:
 
 async def _take_from_users(ddl: Ddl, database: Database, *, force: bool = False) -> None:
     """Block logins until the transaction ends. Raises: 42501; 55006 if sessions remain; OutdatedError."""
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(database)
+    ddl.require_owner(database)
     if await ddl.hold(database, TableLockMode.ACCESS_EXCLUSIVE) != database:
         raise OutdatedError
     if force:

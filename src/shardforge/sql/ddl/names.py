@@ -119,11 +119,17 @@ def missing(ddl: Ddl, node: Node, word: str = "relation") -> QueryError:
     return QueryError(f'{word} "{shown(*range_name(ddl, node))}" does not exist', "42P01")
 
 
-def find_user_relation(ddl: Ddl, node: Node) -> StoredRelation | IndexRelation:
-    """Resolve a RangeVar. Raises: 42P01 if there is no such relation, 42501 for a system catalog."""
+def find_existing(ddl: Ddl, node: Node) -> Relation:
+    """Resolve a RangeVar. Raises: 42P01 if there is no such relation."""
     found = find(ddl, node)
     if found is None:
         raise missing(ddl, node)
+    return found
+
+
+def find_user_relation(ddl: Ddl, node: Node) -> StoredRelation | IndexRelation:
+    """Resolve a RangeVar. Raises: 42P01 if there is no such relation, 42501 for a system catalog."""
+    found = find_existing(ddl, node)
     if isinstance(found, VirtualTable):
         raise system_catalog(found)
     return found

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.maintenance import store_statistics
-from shardforge.sql.ddl.names import find, missing
+from shardforge.sql.ddl.names import find_existing
 from shardforge.sql.statistics.analysis import TARGET
 from shardforge.sql.statistics.columns import with_bounds, with_common_values
 from shardforge.sql.statistics.sampling import Sampler
@@ -152,9 +152,7 @@ async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
 async def _locked(ddl: Ddl, call: _Arguments) -> Table | None:
     """Resolve and lock the table that a call names. Returns None for an index."""
     node = {name: abridged(call.required(name)) for name in _PLACE}
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
+    found = find_existing(ddl, node)
     table = found.table if isinstance(found, IndexRelation) else found
     if not isinstance(table, Table):
         raise QueryError(f'cannot modify statistics for relation "{found.name}"', "42809")

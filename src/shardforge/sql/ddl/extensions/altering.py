@@ -83,10 +83,7 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
 
 async def _find(ddl: Ddl, kind: str, target: Node) -> object:
     if kind in names.KINDS:
-        schema, name = names.split_name(ddl, names.strings(target["List"]["items"]))
-        relation = ddl.catalog.relation(schema, name, ddl.search_path)
-        if relation is None:
-            raise QueryError(f'relation "{names.shown(schema, name)}" does not exist', "42P01")
+        relation = names.find_dotted(ddl, names.strings(target["List"]["items"]))
         if not names.is_of_kind(relation, kind):
             raise names.refuse_kind(relation, names.WORDS[kind])
         return relation
@@ -116,8 +113,7 @@ async def _locked(ddl: Ddl, found: object) -> Member:
         stored = next(one for one in ddl.catalog.routines.called() if found.oid in members.objects_in(one))
     else:
         stored = found
-        if ddl.ctx.access is not None:
-            ownership.require_owner(ddl.ctx.access, found)
+        ddl.require_owner(found)
     await ddl.acquire(ddl.change(stored), TableLockMode.SHARE_UPDATE_EXCLUSIVE, stored.name)
     if ddl.current(ddl.change(stored)) != stored:
         raise OutdatedError

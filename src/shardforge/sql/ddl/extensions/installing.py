@@ -20,7 +20,6 @@ from shardforge.sql.catalog.privileges import rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.schema_ddl import new_schema
 from shardforge.sql.extensions import built_in, members
 from shardforge.sql.extensions.built_in import PLPGSQL
@@ -57,8 +56,7 @@ def find_extension(ddl: Ddl, name: str) -> Extension:
 async def altered_extension(ddl: Ddl, name: str, mode: TableLockMode) -> Extension:
     """Look up an extension, check that the user owns it, and lock it. Raises: 42704, 42501."""
     found = find_extension(ddl, name)
-    if ddl.ctx.access is not None:
-        ownership.require_owner(ddl.ctx.access, found)
+    ddl.require_owner(found)
     return await ddl.lock_type(found, mode)
 
 

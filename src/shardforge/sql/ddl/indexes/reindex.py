@@ -32,7 +32,7 @@ from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.bounds import has_older_bounds, renew_bounds
 from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
-from shardforge.sql.ddl.names import find, is_on, missing, schema_of
+from shardforge.sql.ddl.names import find_existing, is_on, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
 from shardforge.sql.ddl.tables.text_orders import renewed
@@ -64,9 +64,7 @@ def plan(ddl: Ddl, node: Node) -> Plan:
     if concurrently and kind == "REINDEX_OBJECT_SYSTEM":
         raise _of_catalogs()
     if kind in _ONE_RELATION:
-        found = find(ddl, node["relation"])
-        if found is None:
-            raise missing(ddl, node["relation"])
+        found = find_existing(ddl, node["relation"])
         if kind == "REINDEX_OBJECT_INDEX":
             if not isinstance(found, IndexRelation):
                 raise QueryError(f'"{found.name}" is not an index', "42809")

@@ -24,7 +24,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place, dropped_object
-from shardforge.sql.ddl.names import checked_name, find, missing, schema_of, strings
+from shardforge.sql.ddl.names import checked_name, find_existing, schema_of, strings
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.expressions import columns_of
@@ -72,17 +72,14 @@ def _chosen_name(ddl: Ddl, table: Table, columns: Iterable[int], expressions: in
 
 
 async def _table(ddl: Ddl, node: Node) -> Table:
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
+    found = find_existing(ddl, node)
     if not isinstance(found, Table):
         raise QueryError(
             f'cannot define statistics for relation "{found.name}"', "42809", detail=unsupported_for(found)
         )
     if found.temporary_session:
         raise unsupported("CREATE STATISTICS for a temporary table")
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+    ddl.require_owner(found)
     return await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
 
 

@@ -32,7 +32,7 @@ from shardforge.sql.catalog.privileges import (
 from shardforge.sql.catalog.routines import extension_function, functions_of, with_functions
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, sql_words, strings
+from shardforge.sql.ddl.names import database_named, find_existing, sql_words, strings
 from shardforge.sql.ddl.privileges.acl import Change, changed
 from shardforge.sql.ddl.routines.functions import altered_routine, shipped_functions
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
@@ -175,10 +175,7 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
         elif kind == "OBJECT_SCHEMA":
             yield ddl.catalog.schema_for_lookup(item["String"]["sval"], ddl.search_path)
         elif kind == "OBJECT_DATABASE":
-            database = ddl.catalog.database_named(item["String"]["sval"])
-            if database is None:
-                raise QueryError(f'database "{item["String"]["sval"]}" does not exist', "3D000")
-            yield database
+            yield database_named(ddl, item["String"]["sval"])
         elif "ObjectWithArgs" in item:
             yield _routine(ddl, item["ObjectWithArgs"], kind)
         else:
@@ -212,9 +209,7 @@ def _type(ddl: Ddl, names: list[str], kind: str) -> UserType:
 
 
 def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
+    found = find_existing(ddl, node)
     if kind == "OBJECT_SEQUENCE" and not isinstance(found, Sequence):
         raise QueryError(f'"{found.name}" is not a sequence', "42809")
     if isinstance(found, (Table, View, Sequence)):

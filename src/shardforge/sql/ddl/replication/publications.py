@@ -21,7 +21,7 @@ from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object
-from shardforge.sql.ddl.names import find, missing, strings
+from shardforge.sql.ddl.names import find_existing, strings
 from shardforge.sql.ddl.replication.options import Options
 from shardforge.sql.ddl.replication.row_filters import row_filter
 from shardforge.sql.ddl.tables import table_builder as build
@@ -55,8 +55,7 @@ async def create_publication(ddl: Ddl, node: Node) -> str:
 async def alter_publication(ddl: Ddl, node: Node) -> str:
     """ALTER PUBLICATION: its options, or ADD, SET and DROP of tables and schemas."""
     found = await altered_object(ddl, [node["pubname"]], Publication)
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+    ddl.require_owner(found)
     if "options" in node:
         changed = _with_options(found, node)
         _check_partitioned(ddl, changed)
@@ -152,9 +151,7 @@ def _schema(ddl: Ddl, name: str | None) -> Schema:
 
 
 def _table(ddl: Ddl, node: Node) -> Table:
-    found = find(ddl, node)
-    if found is None:
-        raise missing(ddl, node)
+    found = find_existing(ddl, node)
     if not isinstance(found, Table) or not is_publishable(found):
         detail = _why_unpublishable(found)
         raise QueryError(f'cannot add relation "{found.name}" to publication', "22023", detail=detail)
@@ -183,8 +180,7 @@ async def _added(ddl: Ddl, publication: Publication, named: _Named) -> Publicati
             raise QueryError(f'schema "{schema.name}" is already member of publication "{publication.name}"', "42710")
         schemas.append(PublishedSchema(await ddl.new_oid(), schema.id))
     for table, said in named.tables:
-        if ddl.ctx.access is not None:
-            ddl.ctx.access.require_owner(table)
+        ddl.require_owner(table)
         entry = await _entry(ddl, replace(publication, schemas=tuple(schemas)), table, said)
         if any(other.table == table.id for other in tables):
             raise QueryError(f'relation "{table.name}" is already member of publication "{publication.name}"', "42710")

@@ -107,8 +107,7 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
     if "partbound" not in node:
         return None
     found = find_table(ddl, node["inhRelations"][0]["RangeVar"])
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+    ddl.require_owner(found)
     await refuse_in_use(ddl, found, "CREATE TABLE .. PARTITION OF")
     return await ddl.lock_exclusively(found)
 

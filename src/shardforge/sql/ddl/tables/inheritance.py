@@ -21,7 +21,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import declared_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import are_alike
-from shardforge.sql.ddl.names import find, missing
+from shardforge.sql.ddl.names import find_existing
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
@@ -49,9 +49,7 @@ async def read_parents(ddl: Ddl, node: Node, *, temporary: bool) -> list[Table]:
     if node.get("inhRelations") and "partspec" in node:
         raise QueryError("cannot create partitioned table as inheritance child", "42P17")
     for item in node.get("inhRelations", []):
-        found = find(ddl, item["RangeVar"])
-        if found is None:
-            raise missing(ddl, item["RangeVar"])
+        found = find_existing(ddl, item["RangeVar"])
         if not isinstance(found, Table) or found.query is not None:
             raise QueryError(f'inherited relation "{found.name}" is not a table or foreign table', "42809")
         check_parent(ddl, found, temporary=temporary)
@@ -70,8 +68,7 @@ def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
         raise QueryError(f'cannot inherit from partition "{found.name}"', "42809")
     if found.temporary_session and not temporary:
         raise QueryError(f'cannot inherit from temporary relation "{found.name}"', "42809")
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+    ddl.require_owner(found)
 
 
 def merge(ddl: Ddl, parents: list[Table], into: Definition) -> InheritedDefinitions:

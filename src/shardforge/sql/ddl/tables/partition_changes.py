@@ -18,7 +18,7 @@ from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, find_table, missing
+from shardforge.sql.ddl.names import find, find_existing, find_table
 from shardforge.sql.ddl.routines.triggers import ENABLED, refuse_row_transitions, switch_for_partitions
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
@@ -103,8 +103,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
-    if ddl.ctx.access is not None:
-        ddl.ctx.access.require_owner(found)
+    ddl.require_owner(found)
     partition = await lock_whole(ddl, found)
     if partition.query is not None:
         raise QueryError(f'"{partition.name}" is not a table', "42809")
@@ -231,9 +230,7 @@ async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
         raise QueryError(f'"{found.name}" is not a partitioned table', "42P17")
     if found.table.partitioning is None:
         raise QueryError(f'index "{found.name}" is not partitioned', "42P17")
-    part = find(ddl, node["name"])
-    if part is None:
-        raise missing(ddl, node["name"])
+    part = find_existing(ddl, node["name"])
     if not isinstance(part, IndexRelation):
         raise QueryError(f'"{part.name}" is not an index', "42P17")
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)

@@ -26,7 +26,7 @@ from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import default_class
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, schema_of, shown, split_name, strings
+from shardforge.sql.ddl.names import find_existing, schema_of, shown, split_name, strings
 from shardforge.sql.ddl.privileges.statement_rights import may_reference
 from shardforge.sql.ddl.sequence_options import apply_options
 from shardforge.sql.ddl.tables.definition import (
@@ -549,9 +549,7 @@ def _target(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras
         own = ddl.catalog.relation(named, table.name, ddl.search_path)
         if own is None or own.id == table.id:
             return table
-    found = find(ddl, wanted.target)
-    if found is None:
-        raise missing(ddl, wanted.target)
+    found = find_existing(ddl, wanted.target)
     if not isinstance(found, Table):
         raise QueryError(f'referenced relation "{found.name}" is not a table', "42809")
     return extras.targets.get(found.id, found)

@@ -24,7 +24,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, missing, range_var, schema_of
+from shardforge.sql.ddl.names import find_existing, range_var, schema_of
 from shardforge.sql.ddl.tables.create_table import create_table_for_query
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import visible_columns
@@ -73,9 +73,7 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
     Raises: 42P01, 0A000, 55000, 42601.
     """
     concurrently, without_data = bool(node.get("concurrent")), bool(node.get("skipData"))
-    found = find(ddl, node["relation"])
-    if found is None:
-        raise missing(ddl, node["relation"])
+    found = find_existing(ddl, node["relation"])
     if not isinstance(found, Table) or found.query is None:
         raise QueryError(f'"{found.name}" is not a materialized view', "0A000")
     if ddl.ctx.access is not None:
