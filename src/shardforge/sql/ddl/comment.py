@@ -71,7 +71,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
         schema = ddl.catalog.schema_for_lookup(target["String"]["sval"], ddl.search_path)
         await ddl.put(replace(schema, comment=text))
     elif kind == "OBJECT_DATABASE":
-        await _on_database(ddl, target["String"]["sval"], text)
+        await ddl.put(replace(database_named(ddl, target["String"]["sval"]), comment=text))
     elif kind == "OBJECT_ROLE":
         await comment_on_role(ddl, target["String"]["sval"], text)
     elif kind == "OBJECT_EXTENSION":
@@ -93,10 +93,6 @@ async def comment(ddl: Ddl, node: Node) -> str:
     else:
         raise unsupported(f"COMMENT ON {sql_words(kind)}")
     return "COMMENT"
-
-
-async def _on_database(ddl: Ddl, name: str, text: str | None) -> None:
-    await ddl.put(replace(database_named(ddl, name), comment=text))
 
 
 async def _on_relation(ddl: Ddl, kind: str, names: list[str], text: str | None) -> None:

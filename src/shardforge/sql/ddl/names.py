@@ -5,8 +5,8 @@ Source: PostgreSQL 15, src/backend/catalog/namespace.c, indexcmds.c (makeObjectN
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Database, Schema, Table, View
@@ -67,6 +67,14 @@ def is_of_kind(found: Relation, kind: str) -> bool:
 def strings(items: Iterable[Node]) -> list[str]:
     """The values of a list of String nodes."""
     return [item["String"].get("sval", "") for item in items]
+
+
+def tree_parts(node: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the kind and the fields of every node of a parse tree, or of a list of trees, parents first."""
+    for kind, part in node.items() if isinstance(node, dict) else (("", item) for item in node):
+        if isinstance(part, dict | list):
+            yield kind, part
+            yield from tree_parts(part)
 
 
 def split_name(ddl: Ddl, names: Sequence[str]) -> tuple[str | None, str]:
@@ -250,6 +258,18 @@ def refuse_kind(found: Relation, wanted: str) -> QueryError:
     """Build the error for a relation that is not of the kind that the statement specifies."""
     article = "an" if wanted == "index" else "a"
     return QueryError(f'"{found.name}" is not {article} {wanted}', "42809")
+
+
+def duplicate_catalog_row(table: str, constraint: str, key: str) -> QueryError:
+    """Build the 23505 error that PostgreSQL raises from a catalog's unique index. `key` is `(columns)=(values)`."""
+    return QueryError(
+        f'duplicate key value violates unique constraint "{constraint}"',
+        "23505",
+        detail=f"Key {key} already exists.",
+        schema="pg_catalog",
+        table=table,
+        constraint=constraint,
+    )
 
 
 def is_on(option: Node) -> bool:

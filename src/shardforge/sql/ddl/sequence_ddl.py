@@ -132,7 +132,7 @@ async def change_sequence(ddl: Ddl, sequence: Sequence, options: list[Node]) -> 
         check_restart(changed, value)
         position = codec.Position(value, called=False)
     elif position is not None:
-        _check_position(changed, position)
+        check_restart(changed, position.last)
     changed = replace(changed, version=sequence.version + 1)
     await ddl.put(await restarted(ddl, changed, position))
 
@@ -141,19 +141,6 @@ def _owner_name(ddl: Ddl, sequence: Sequence) -> str:
     assert sequence.owned_by is not None, "an identity sequence has an owner"
     table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence is dropped with its table
     return table.name
-
-
-def _check_position(sequence: Sequence, position: codec.Position) -> None:
-    if position.last < sequence.minimum:
-        raise QueryError(
-            f"RESTART value ({position.last}) cannot be less than MINVALUE ({sequence.minimum})",
-            "22023",
-        )
-    if position.last > sequence.maximum:
-        raise QueryError(
-            f"RESTART value ({position.last}) cannot be greater than MAXVALUE ({sequence.maximum})",
-            "22023",
-        )
 
 
 async def _position(ddl: Ddl, sequence: Sequence) -> codec.Position | None:

@@ -9,9 +9,9 @@ Invariant: a commit is always applied as a whole, so a unique value that moves b
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
-from itertools import islice
+from itertools import batched
 from typing import Final
 
 from shardforge import limits
@@ -56,16 +56,10 @@ async def _apply(ddl: Ddl, portion: Sequence[Change], conversion: RowConverter, 
         await _exchange(ddl, before, after, conversion, writer)
         return
     # Too large for one commit. Delete all old versions before writing any new ones.
-    for some in _pieces(before):
+    for some in batched(before, CHANGES_A_COMMIT, strict=False):
         await _exchange(ddl, some, (), conversion, writer)
-    for some in _pieces(after):
+    for some in batched(after, CHANGES_A_COMMIT, strict=False):
         await _exchange(ddl, (), some, conversion, writer)
-
-
-def _pieces(images: Iterable[bytes | None]) -> Iterator[list[bytes | None]]:
-    left = iter(images)
-    while piece := list(islice(left, CHANGES_A_COMMIT)):
-        yield piece
 
 
 async def _exchange(

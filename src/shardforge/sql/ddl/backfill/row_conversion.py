@@ -8,8 +8,9 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTable).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
@@ -213,9 +214,5 @@ def copied_columns(old: Table, new: Table) -> list[Evaluate | None]:
             assert column_id == ROWID_COLUMN, "the caller supplies the values of other new columns"
             columns.append(None)
         else:
-            columns.append(CopiedColumn(_item(position)))
+            columns.append(CopiedColumn(itemgetter(position)))
     return columns
-
-
-def _item(position: int) -> Callable[[Row], Any]:
-    return lambda row: row[position]

@@ -119,10 +119,7 @@ class ReverseIndex:
 
     def domains(self, *oids: int) -> list[Domain]:
         """The domains that are based on, or otherwise reference, any of the oids."""
-        return self._domains(oids)
-
-    def _domains(self, keys: Iterable[object]) -> list[Domain]:
-        return [one for one in self._catalog.types_referring(keys, _in_type) if isinstance(one, Domain)]
+        return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, Domain)]
 
     def composites(self, *oids: int) -> list[CompositeType]:
         """The composite types with an attribute of one of the types."""

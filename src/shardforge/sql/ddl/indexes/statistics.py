@@ -190,16 +190,14 @@ async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
 async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bool) -> None:
     """Copy the statistics objects of `source`, for LIKE ... INCLUDING STATISTICS."""
     names = {column.id: column.name for column in source.columns}
-    schema = schema_of(ddl, table)
     for found in list(statistics_of(ddl.catalog, (source.id,))):
-        labels = [names[oid] for oid in found.columns] + ["expr"] * len(found.expressions)
         columns = [_column(table, names[oid]).id for oid in found.columns]
         await ddl.put(
             replace(
                 found,
                 id=await ddl.new_oid(),
-                name=_free_name(ddl, schema.id, object_names(table.name, "_".join(labels), "stat")),
-                schema_id=schema.id,
+                name=_chosen_name(ddl, table, columns, len(found.expressions))[-1],
+                schema_id=table.schema_id,
                 table=table.id,
                 columns=tuple(sorted(columns)),
                 owner=ddl.owner,

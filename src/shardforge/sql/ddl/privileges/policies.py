@@ -114,9 +114,7 @@ async def comment_on_policy(ddl: Ddl, names: list[str], text: str | None) -> Non
 
 async def switch_row_security(ddl: Ddl, table: Table, command: Node) -> Table:
     """ALTER TABLE ... {ENABLE | DISABLE | FORCE | NO FORCE} ROW LEVEL SECURITY."""
-    table = replace(table, version=table.version + 1, **SWITCHES[command["subtype"]])
-    await ddl.put(table)
-    return table
+    return await ddl.revise(table, **SWITCHES[command["subtype"]])
 
 
 def check_no_policy(table: Table, column_id: int, name: str, tables: list[Table]) -> None:

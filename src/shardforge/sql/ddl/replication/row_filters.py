@@ -5,9 +5,6 @@ Source: PostgreSQL 15, src/backend/commands/publicationcmds.c (check_simple_rowf
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
-
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Table
@@ -15,13 +12,14 @@ from shardforge.sql.catalog.expressions.uses import objects_named, routines_name
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.stored.expressions import columns_of
 
 
 def row_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tuple[int, ...]]:
     """Validate a row filter and return its stored text and the columns that it reads. Raises: 0A000, 42804."""
-    for kind, part in _parts(node):
+    for kind, part in tree_parts(node):
         if kind == "SubLink" or kind.startswith("Json"):
             raise _invalid(
                 "Only columns, constants, built-in operators, built-in data types, built-in collations,"
@@ -40,14 +38,6 @@ def row_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tuple[int, ...]
     if objects_named(text):
         raise _invalid("User-defined collations are not allowed.")
     return text, tuple(sorted(used))
-
-
-def _parts(node: Any) -> Iterator[tuple[str, Any]]:
-    """The kind and the fields of every node of a parsed expression."""
-    for kind, part in node.items() if isinstance(node, dict) else (("", item) for item in node):
-        if isinstance(part, dict | list):
-            yield kind, part
-            yield from _parts(part)
 
 
 def _invalid(detail: str) -> QueryError:

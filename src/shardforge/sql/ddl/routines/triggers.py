@@ -29,6 +29,7 @@ from shardforge.sql.ddl.names import (
     find_user_relation,
     split_name,
     strings,
+    tree_parts,
 )
 from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.alter_constraints import switch_foreign_keys
@@ -159,21 +160,16 @@ def refuse_row_transitions(table: Table, becomes: str, where: str) -> None:
             )
 
 
-def _check_new_row(table: Table, condition: Any) -> None:
+def _check_new_row(table: Table, condition: Node) -> None:
     """Reject a BEFORE trigger's WHEN that reads system or generated columns of NEW. Raises: 0A000, 42P17."""
-    if isinstance(condition, list):
-        for item in condition:
-            _check_new_row(table, item)
-    if not isinstance(condition, dict):
-        return
-    names = [field.get("String", {}).get("sval", "*") for field in condition.get("ColumnRef", {}).get("fields", [])]
-    if names[:1] == ["new"]:
-        name = names[1] if names[1:] else "*"
-        if name in SYSTEM_COLUMNS:
-            raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW system columns", "0A000")
-        if any(c.generated is not None and not c.dropped and name in ("*", c.name) for c in table.columns):
-            raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW generated columns", "42P17")
-    _check_new_row(table, list(condition.values()))
+    for reference in (part for kind, part in tree_parts(condition) if kind == "ColumnRef"):
+        names = [field.get("String", {}).get("sval", "*") for field in reference["fields"]]
+        if names[:1] == ["new"]:
+            name = names[1] if names[1:] else "*"
+            if name in SYSTEM_COLUMNS:
+                raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW system columns", "0A000")
+            if any(c.generated is not None and not c.dropped and name in ("*", c.name) for c in table.columns):
+                raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW generated columns", "42P17")
 
 
 async def create_trigger(ddl: Ddl, node: Node) -> str:

@@ -9,7 +9,6 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -42,6 +41,7 @@ from shardforge.sql.ddl.expressions import retyped
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.ddl.privileges.policies import check_no_policy
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
@@ -115,19 +115,10 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
 def read_by_using(commands: list[Node]) -> list[Node]:
     """The DROP COLUMN commands whose columns a USING in the same statement may read. They run after the type change."""
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
-    read = set(_names_in([command["def"]["ColumnDef"].get("raw_default") for command in retyped]))
+    using = [command["def"]["ColumnDef"].get("raw_default") for command in retyped]
+    fields = (field for kind, part in tree_parts(using) if kind == "ColumnRef" for field in part["fields"])
+    read = {field["String"]["sval"] for field in fields if "String" in field}
     return [command for command in commands if command["subtype"] == "AT_DropColumn" and command["name"] in read]
-
-
-def _names_in(node: object) -> Iterator[str]:
-    """The names in the column references of a parse tree."""
-    if isinstance(node, dict):
-        yield from (
-            field["String"]["sval"] for field in node.get("ColumnRef", {}).get("fields", []) if "String" in field
-        )
-        node = list(node.values())
-    for child in node if isinstance(node, list) else ():
-        yield from _names_in(child)
 
 
 def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
@@ -240,8 +231,7 @@ def _collates_alike(ddl: Ddl, table: Table, old: str, new: str) -> bool:
 async def _retype_sequence(ddl: Ddl, table: Table, column: Column) -> None:
     """Change the type of an identity column's sequence to match the column."""
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
-    name = {20: "int8", 21: "int2", 23: "int4"}[column.type_oid]
-    type_name = {"TypeName": {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": name}}]}}
+    type_name = {"TypeName": {"typeOid": column.type_oid}}
     await change_sequence(ddl, sequence, [{"DefElem": {"defname": "as", "arg": type_name}}])
 
 

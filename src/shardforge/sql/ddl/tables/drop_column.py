@@ -33,8 +33,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
                 table = await remove_index(ddl, table, index)
     for check in table.checks:
         if column.id in columns_in(table, check.expression):
-            table = replace(without_check(table, check), version=table.version + 1)
-            await ddl.put(table)
+            table = await ddl.revise(without_check(table, check))
     return table
 
 

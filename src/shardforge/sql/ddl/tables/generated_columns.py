@@ -49,11 +49,7 @@ async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
         text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
         ddl.skip_missing(text, "55000", missing_ok=bool(command.get("missing_ok")))
         return table
-    table = replace(
-        build.replace_column(table, replace(column, generated=None, semantics=None)), version=table.version + 1
-    )
-    await ddl.put(table)
-    return table
+    return await ddl.revise(build.replace_column(table, replace(column, generated=None, semantics=None)))
 
 
 def _not_of_virtual(table: Table, column: Column, verb: str, where: str = "") -> QueryError:

@@ -92,9 +92,7 @@ def as_stored(table: Table, node: Node) -> Node:
         constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})
     made = {**node, "constraints": constraints, "inherited": True}
     if serial_type(node["typeName"]):
-        sizes = {20: "int8", 21: "int2", 23: "int4"}
-        names = [{"String": {"sval": word}} for word in ("pg_catalog", sizes[column.type_oid])]
-        made["typeName"] = {"names": names, "typemod": -1}
+        made["typeName"] = {"typeOid": column.type_oid}
     return made
 
 

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 from shardforge.sql.catalog.descriptors import Sequence, Table
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import tree_parts
 
 
 @contextmanager
@@ -19,7 +20,8 @@ def finding(ddl: Ddl, unstored: Iterable[Table | Sequence], expression: Node | N
 
     The body must not lock or store anything.
     """
-    literals = " ".join(_literals(expression)).lower()
+    constants = (part for kind, part in tree_parts(expression or {}) if kind == "A_Const")
+    literals = " ".join(part.get("sval", {}).get("sval", "") for part in constants).lower()
     named = tuple(ddl.change(one) for one in unstored if one.name.lower() in literals)
     before = ddl.catalog
     if named:  # a new snapshot costs time proportional to the number of relations
@@ -28,12 +30,3 @@ def finding(ddl: Ddl, unstored: Iterable[Table | Sequence], expression: Node | N
         yield
     finally:
         ddl.ctx.catalog = before
-
-
-def _literals(node: object) -> Iterator[str]:
-    if isinstance(node, dict):
-        if "A_Const" in node:
-            yield node["A_Const"].get("sval", {}).get("sval", "")
-        node = list(node.values())
-    for child in node if isinstance(node, list) else ():
-        yield from _literals(child)

@@ -20,7 +20,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, strings
+from shardforge.sql.ddl.names import checked_name, duplicate_catalog_row, strings
 from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, creation_place, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
 
@@ -53,14 +53,8 @@ def _check_label(text: str) -> None:
 def _check_distinct(oid: int, labels: Sequence[EnumLabel]) -> None:
     for name, count in Counter([label.name for label in labels]).items():
         if count > 1:
-            raise QueryError(
-                'duplicate key value violates unique constraint "pg_enum_typid_label_index"',
-                "23505",
-                detail=f"Key (enumtypid, enumlabel)=({oid}, {name}) already exists.",
-                schema="pg_catalog",
-                table="pg_enum",
-                constraint="pg_enum_typid_label_index",
-            )
+            key = f"(enumtypid, enumlabel)=({oid}, {name})"
+            raise duplicate_catalog_row("pg_enum", "pg_enum_typid_label_index", key)
 
 
 # ---- labels --------------------------------------------------------------------------------------

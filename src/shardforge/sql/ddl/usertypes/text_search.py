@@ -15,7 +15,7 @@ from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguratio
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
-from shardforge.sql.ddl.names import checked_name, strings
+from shardforge.sql.ddl.names import checked_name, duplicate_catalog_row, strings
 from shardforge.sql.functions.textsearch.dictionaries import Files, Options, dictionary, file_names
 from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
 from shardforge.storage.side_files import read_side_file
@@ -45,15 +45,8 @@ def option_text(argument: Node) -> str:
 def _duplicate(found: NamedObject) -> QueryError:
     """Build the 23505 error that PostgreSQL raises from its catalog's unique index for a duplicate name."""
     table, prefix = ("pg_ts_config", "cfg") if isinstance(found, SearchConfiguration) else ("pg_ts_dict", "dict")
-    constraint = f"{table}_{prefix}name_index"
-    return QueryError(
-        f'duplicate key value violates unique constraint "{constraint}"',
-        "23505",
-        detail=f"Key ({prefix}name, {prefix}namespace)=({found.name}, {found.schema_id}) already exists.",
-        schema="pg_catalog",
-        table=table,
-        constraint=constraint,
-    )
+    key = f"({prefix}name, {prefix}namespace)=({found.name}, {found.schema_id})"
+    return duplicate_catalog_row(table, f"{table}_{prefix}name_index", key)
 
 
 async def _create(ddl: Ddl, made: NamedObject) -> None:
@@ -105,7 +98,8 @@ async def alter_configuration(ddl: Ddl, node: Node) -> str:
     else:
         for token in tokens:
             if kind == "ADD_MAPPING" and known.get(token):
-                raise _mapped(found, token)
+                key = f"(mapcfg, maptokentype, mapseqno)=({found.id}, {token}, 1)"
+                raise duplicate_catalog_row("pg_ts_config_map", "pg_ts_config_map_index", key)
             known[token] = dictionaries
     mappings = tuple(SearchMapping(token, used) for token, used in sorted(known.items()) if used)
     await ddl.revise(found, mappings=mappings)
@@ -124,17 +118,6 @@ def _drop(ddl: Ddl, known: dict[int, tuple[int, ...]], tokens: list[int], *, mis
         if known.pop(token, None) is None:
             message = f'mapping for token type "{aliases[token]}" does not exist'
             ddl.skip_missing(message, "42704", missing_ok=missing_ok)
-
-
-def _mapped(found: SearchConfiguration, token: int) -> QueryError:
-    return QueryError(
-        'duplicate key value violates unique constraint "pg_ts_config_map_index"',
-        "23505",
-        detail=f"Key (mapcfg, maptokentype, mapseqno)=({found.id}, {token}, 1) already exists.",
-        schema="pg_catalog",
-        table="pg_ts_config_map",
-        constraint="pg_ts_config_map_index",
-    )
 
 
 # ---- dictionaries --------------------------------------------------------------------------------
