@@ -32,6 +32,7 @@ from shardforge.sql.types.base import (
     bad_binary,
     cut_short,
 )
+from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array
 
 MAX_DIMENSIONS = 6
@@ -39,7 +40,6 @@ MAX_ELEMENTS = 134_217_727
 EMPTY = Array(())
 
 _SPACE = " \t\n\r\v\f"
-_BLANKS = re.compile(f"[{_SPACE}]*")
 _PLAIN = re.compile(r"[^\"\\{}\s,]+(?:,[^\"\\{}\s,]+)*", re.ASCII)
 _READ_AT_ONCE = 100_000
 _IN_QUOTES = re.compile(r'[^"\\]{0,8192}')
@@ -74,10 +74,6 @@ def check_size(dims: Sequence[int]) -> None:
 # Text input -------------------------------------------------------------------------------------
 
 
-def _after_blanks(text: str, at: int) -> int:
-    return sliced.run_end(_BLANKS, text, at)
-
-
 class _Reader:
     """Reads an array literal in one pass, collecting its shape and its elements in row-major order."""
 
@@ -93,7 +89,7 @@ class _Reader:
 
     def peek(self) -> str:
         if self.at < len(self.text) and self.text[self.at] in _SPACE:
-            self.at = _after_blanks(self.text, self.at)
+            self.at = behind_blanks(self.text, self.at)
         if self.at >= len(self.text):
             raise self.fail("Unexpected end of input.")
         return self.text[self.at]
@@ -197,7 +193,7 @@ _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?", re.ASCII)
 
 def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
     """Parse explicit bounds such as [2:3][0:1]=, and return them with the position after them."""
-    at = _after_blanks(text, 0)
+    at = behind_blanks(text, 0)
     bounds: list[tuple[int, int]] = []
     while text.startswith("[", at):
         if len(bounds) >= MAX_DIMENSIONS:
@@ -215,14 +211,14 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
         if upper < lower:
             raise subscript_error("upper bound cannot be less than lower bound")
         bounds.append((lower, upper))
-        at = _after_blanks(text, match.end() + 1)
+        at = behind_blanks(text, match.end() + 1)
     if not bounds:
         if not text.startswith("{", at):
             raise _malformed(text, 'Array value must start with "{" or dimension information.')
         return [], at
     if not text.startswith("=", at):
         raise _malformed(text, 'Missing "=" after array dimensions.')
-    at = _after_blanks(text, at + 1)
+    at = behind_blanks(text, at + 1)
     if not text.startswith("{", at):
         raise _malformed(text, 'Array contents must start with "{".')
     return bounds, at
@@ -253,7 +249,7 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     bounds, at = _read_bounds(text)
     reader = _Reader(text, at, delimiter)
     reader.level(0)
-    if _after_blanks(text, reader.at) < len(text):
+    if behind_blanks(text, reader.at) < len(text):
         raise _malformed(text, "Junk after closing right brace.")
     dims = tuple(reader.dims)
     if bounds and tuple(upper - lower + 1 for lower, upper in bounds) != dims:

@@ -151,15 +151,18 @@ def cut_short() -> QueryError:
     return QueryError("insufficient data left in message", "08P01")
 
 
+def wrong_size(data: bytes | memoryview, size: int) -> QueryError:
+    """Build the error for a binary value that is shorter (08P01) or longer (22P03) than its expected `size`."""
+    return cut_short() if len(data) < size else bad_binary()
+
+
 def unpacker(layout: str) -> Callable[[bytes], tuple[Any, ...]]:
     """Return a decoder for a fixed binary layout. It raises 08P01 for too few bytes and 22P03 for too many."""
     packed = struct.Struct(layout)
 
     def unpack(data: bytes) -> tuple[Any, ...]:
-        if len(data) < packed.size:
-            raise cut_short()
-        if len(data) > packed.size:
-            raise bad_binary()
+        if len(data) != packed.size:
+            raise wrong_size(data, packed.size)
         return packed.unpack(data)
 
     return unpack

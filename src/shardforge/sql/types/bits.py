@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, padding, plain
+from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, padding, plain, wrong_size
 from shardforge.sql.types.strings import length_typmod_in, same
 
 LENGTH_MAX = 83_886_080
@@ -55,10 +55,8 @@ def _receive(data: bytes) -> str:
     if not 0 <= length <= 8 * (1 << 28):
         raise bad_binary("invalid length in external bit string")
     size = (length + 7) // 8
-    if len(data) < 4 + size:
-        raise cut_short()
-    if len(data) > 4 + size:
-        raise bad_binary()
+    if len(data) != 4 + size:
+        raise wrong_size(data, 4 + size)
     pieces = sliced.slices(data[4:], sliced.STRETCH)
     return sliced.grown(f"{int.from_bytes(piece, 'big'):0{8 * len(piece)}b}" for piece in pieces)[:length]
 

@@ -36,6 +36,7 @@ from shardforge.sql.types.base import (
     invalid_input,
     plain,
     unpacker,
+    wrong_size,
 )
 from shardforge.sql.types.float_arithmetic import divide, multiply, subtract
 from shardforge.sql.types.floats import parse_float8
@@ -370,10 +371,8 @@ def _receive_points(data: bytes | memoryview, type_name: str) -> Points:
     if count <= 0:
         raise bad_binary(f'invalid number of points in external "{type_name}" value')
     size = _HEAD.size + count * _PAIR.size
-    if len(data) < size:
-        raise cut_short()
-    if len(data) > size:
-        raise bad_binary()
+    if len(data) != size:
+        raise wrong_size(data, size)
     return frozen(_PAIR.iter_unpack(memoryview(data)[_HEAD.size :]))
 
 

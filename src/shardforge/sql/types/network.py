@@ -18,7 +18,7 @@ from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
+from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker, wrong_size
 from shardforge.sql.types.tokens import check_short
 
 V4, V6 = 2, 3
@@ -199,10 +199,8 @@ def _receive(data: bytes, *, is_cidr: bool) -> bytes:
         raise bad_binary(f'invalid bits in external "{name}" value')
     if size != _SIZES[family]:
         raise bad_binary(f'invalid length in external "{name}" value')
-    if len(data) < 4 + size:
-        raise cut_short()
-    if len(data) > 4 + size:
-        raise bad_binary()
+    if len(data) != 4 + size:
+        raise wrong_size(data, 4 + size)
     network = Network(family, int.from_bytes(data[4:], "big"), length)
     if is_cidr and network.address & network.host_mask:
         raise QueryError('invalid external "cidr" value', "22P03", detail="Value has bits set to right of mask.")

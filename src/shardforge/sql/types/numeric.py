@@ -16,7 +16,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, invalid_input, plain
+from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, invalid_input, plain, wrong_size
 from shardforge.sql.types.boolean import WHITESPACE
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.newer_numbers import by_version
@@ -177,10 +177,8 @@ def receive_numeric(data: bytes) -> Decimal:
         return _SIGNS[sign]
     if sign not in (0, 0x4000):
         raise bad_binary('invalid sign in external "numeric" value')
-    if len(data) < 8 + 2 * count:
-        raise cut_short()
-    if len(data) > 8 + 2 * count:
-        raise bad_binary()
+    if len(data) != 8 + 2 * count:
+        raise wrong_size(data, 8 + 2 * count)
     if scale > SCALE_MAX:
         raise bad_binary('invalid scale in external "numeric" value')
     digits = struct.unpack_from(f"!{count}H", data, 8)

@@ -18,7 +18,7 @@ from typing import Final
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker
+from shardforge.sql.types.base import Codec, bad_binary, cut_short, invalid_input, plain, unpacker, wrong_size
 from shardforge.sql.types.strings import same
 
 _LSN: Final = re.compile(r"([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})")
@@ -72,7 +72,7 @@ def _receive_snapshot(data: bytes) -> str:
         raise cut_short()
     count, first, end = _HEAD.unpack_from(data)
     if len(data) != (size := _HEAD.size + 8 * count):
-        raise cut_short() if len(data) < size else bad_binary()
+        raise wrong_size(data, size)
     found = _snapshot(first, end, frozen(n for (n,) in struct.iter_unpack("!Q", memoryview(data)[_HEAD.size :])))
     if found is None:
         raise bad_binary("invalid external pg_snapshot data")

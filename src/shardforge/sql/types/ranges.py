@@ -25,8 +25,9 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short
 from shardforge.sql.types.datetime.calendar import DATE_INFINITY, DATE_MINUS_INFINITY, END_DATE
 from shardforge.sql.types.json.long_trees import MANY, LongList, list_of
+from shardforge.sql.types.record import doubly_escaped
 from shardforge.sql.types.registry import codec
-from shardforge.sql.types.tokens import TokenPattern
+from shardforge.sql.types.tokens import TokenPattern, behind_blanks
 from shardforge.sql.types.values import Multirange, Range
 
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
@@ -174,15 +175,10 @@ _ESCAPED: Final = TokenPattern(r'\\(.)|"((?:[^\\"]++|\\.|"")*)"', re.DOTALL)
 _IN_QUOTES: Final = TokenPattern(r'\\(.)|""', re.DOTALL)
 _MUST_QUOTE: Final = re.compile(r'[\s"\\()\[\],]', re.ASCII)
 _SPACE: Final = " \t\n\r\v\f"
-_SPACES: Final = re.compile(f"[{_SPACE}]*+")
 
 
 def _malformed(text: str, detail: str, kind: str = "range") -> QueryError:
     return QueryError(f'malformed {kind} literal: "{abridged(text)}"', "22P02", detail=detail)
-
-
-def _behind_space(text: str, at: int) -> int:
-    return sliced.run_end(_SPACES, text, at)
 
 
 def _unquoted(text: str) -> str:
@@ -205,11 +201,11 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
 
 def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
     """range_in. Raises: 22P02, and any error from parsing a bound."""
-    start = _behind_space(text, 0)
+    start = behind_blanks(text, 0)
     if not text.startswith(("[", "("), start):
         if text[start : start + 5].lower() != "empty":
             raise _malformed(text, "Missing left parenthesis or bracket.")
-        if _behind_space(text, start + 5) < len(text):
+        if behind_blanks(text, start + 5) < len(text):
             raise _malformed(text, 'Junk after "empty" key word.')
         return EMPTY
     start += 1
@@ -219,7 +215,7 @@ def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
     upper, at = _read_bound(text, at + 1)
     if text[at] == ",":
         raise _malformed(text, "Too many commas.")
-    if at + 1 < len(text) and _behind_space(text, at + 1) < len(text):
+    if at + 1 < len(text) and behind_blanks(text, at + 1) < len(text):
         raise _malformed(text, "Junk after right parenthesis or bracket.")
     return bounds.make(
         None if lower is None else read(lower),
@@ -232,12 +228,8 @@ def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
 def _quoted(text: str) -> str:
     if len(text) > sliced.STRETCH:
         plain = not any(map(_MUST_QUOTE.search, sliced.slices(text, sliced.STRETCH)))
-        return text if plain else sliced.quoted(text, _in_quotes)
-    return text if text and _MUST_QUOTE.search(text) is None else _in_quotes(text)
-
-
-def _in_quotes(text: str) -> str:
-    return '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
+        return text if plain else sliced.quoted(text, doubly_escaped)
+    return text if text and _MUST_QUOTE.search(text) is None else doubly_escaped(text)
 
 
 def format_range(value: Range, write: Output) -> str:
@@ -262,16 +254,16 @@ def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) ->
 
 def _parts(text: str) -> Iterator[str]:
     """Split a multirange literal into its range literals. Raises: 22P02."""
-    start = _behind_space(text, 0)
+    start = behind_blanks(text, 0)
     if not text.startswith("{", start):
         raise _malformed(text, "Missing left brace.", "multirange")
-    at = _behind_space(text, start + 1)
+    at = behind_blanks(text, start + 1)
     if not text.startswith("}", at):
         at = start + 1
         while True:
             part = _PART.match(text, at)
             if part is None:
-                at = _behind_space(text, at)
+                at = behind_blanks(text, at)
                 ended = at == len(text) or text[at] in "[("
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
@@ -284,7 +276,7 @@ def _parts(text: str) -> Iterator[str]:
                 detail = "Unexpected end of input." if at >= len(text) else "Expected comma or end of multirange."
                 raise _malformed(text, detail, "multirange")
             at += 1
-    if at + 1 < len(text) and _behind_space(text, at + 1) < len(text):
+    if at + 1 < len(text) and behind_blanks(text, at + 1) < len(text):
         raise _malformed(text, "Junk after closing right brace.", "multirange")
 
 

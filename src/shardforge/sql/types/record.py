@@ -41,15 +41,16 @@ def field_types(value: Sequence[Any]) -> tuple[int, ...]:
 
 def _quoted(text: str) -> str:
     if len(text) <= STRETCH:
-        return text if text and _QUOTED.search(text) is None else _in_quotes(text)
+        return text if text and _QUOTED.search(text) is None else doubly_escaped(text)
     if not any(map(_QUOTED.search, sliced.slices(text, STRETCH))):
         return text
     if len(text) > FIELD_LENGTH_MAX:
         raise QueryError("out of memory", "54000", detail="The text of a record would be too long.")
-    return sliced.quoted(text, _in_quotes)
+    return sliced.quoted(text, doubly_escaped)
 
 
-def _in_quotes(text: str) -> str:
+def doubly_escaped(text: str) -> str:
+    """Enclose text in double quotes, doubling each backslash and quote."""
     return '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
 
 
@@ -71,11 +72,7 @@ def _writer(settings: TypeSettings) -> Output:
     return write
 
 
-def _refuse_input(text: str) -> Any:
-    raise QueryError("input of anonymous composite types is not implemented", "0A000")
-
-
-def _refuse_receive(data: bytes) -> Any:
+def _refuse_input(given: str | bytes) -> Any:
     raise QueryError("input of anonymous composite types is not implemented", "0A000")
 
 
@@ -95,28 +92,28 @@ def _sender(settings: TypeSettings) -> Send:
     return lambda value: _binary(settings, value, field_types(value))
 
 
+def _malformed(text: str, detail: str) -> QueryError:
+    return QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
+
+
 def parse_record(text: str) -> list[str | None]:
     """Split a record literal into its field texts, as record_in does. Raises: 22P02."""
-
-    def malformed(detail: str) -> QueryError:
-        return QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
-
     at = behind_blanks(text, 0)
     if not text.startswith("(", at):
-        raise malformed("Missing left parenthesis.")
+        raise _malformed(text, "Missing left parenthesis.")
     at += 1
     fields: list[str | None] = Pile() if len(text) > STRETCH else []
     while True:
         yield_point()
         found, at = _field(text, at)
         if at >= len(text):
-            raise malformed("Unexpected end of input.")
+            raise _malformed(text, "Unexpected end of input.")
         fields.append(found)
         if text[at] == ")":
             break
         at += 1
     if behind_blanks(text, at + 1) < len(text):
-        raise malformed("Junk after right parenthesis.")
+        raise _malformed(text, "Junk after right parenthesis.")
     return fields
 
 
@@ -148,8 +145,7 @@ def _field(text: str, at: int) -> tuple[str | None, int]:
 def check_count(text: str, given: int, wanted: int) -> None:
     """Check that a literal has as many fields as its type. Raises: 22P02."""
     if given != wanted:
-        detail = f"Too {'few' if given < wanted else 'many'} columns."
-        raise QueryError(f'malformed record literal: "{abridged(text)}"', "22P02", detail=detail)
+        raise _malformed(text, f"Too {'few' if given < wanted else 'many'} columns.")
 
 
 def composite_fields(settings: TypeSettings, oid: int) -> tuple[tuple[str, int, int], ...]:
@@ -171,16 +167,13 @@ def _declared_types(settings: TypeSettings, oid: int) -> tuple[int, ...]:
 def composite_codec(oid: int) -> Codec:
     """The codec of a composite type."""
 
-    def fields(settings: TypeSettings) -> tuple[tuple[str, int, int], ...]:
-        return composite_fields(settings, oid)
-
     def made(values: list[Any], known: tuple[tuple[str, int, int], ...]) -> Record:
         kept = [apply_typmod(kind, typmod, item, False) for item, (_, kind, typmod) in zip(values, known, strict=True)]
         return Record(kept, tuple(kind for _, kind, _ in known), tuple(name for name, _, _ in known))
 
     def reader(settings: TypeSettings) -> Input:
         def read(text: str) -> Record:
-            known, given = fields(settings), parse_record(text)
+            known, given = composite_fields(settings, oid), parse_record(text)
             if given == [None] and not known:
                 given = []
             check_count(text, len(given), len(known))
@@ -194,7 +187,7 @@ def composite_codec(oid: int) -> Codec:
 
     def receiver(settings: TypeSettings) -> Receive:
         def receive(data: bytes) -> Record:
-            known = fields(settings)
+            known = composite_fields(settings, oid)
             if len(data) < 4:
                 raise cut_short()
             (count,) = struct.unpack_from("!i", data)
@@ -262,24 +255,19 @@ def record_sort_key(value: Sequence[Any]) -> tuple[Any, ...]:
     return tuple((1,) if item is None else (0, key(item)) for item, key in zip(value, keys, strict=True))
 
 
-def _void_text(value: Any) -> str:
-    del value
-    return ""
-
-
 CODECS = (
     Codec(
         oids.RECORD,
         plain(_refuse_input),
         _writer,
-        plain(_refuse_receive),
+        plain(_refuse_input),
         _sender,
         sort_key=record_sort_key,
     ),
     Codec(
         oids.VOID,
         plain(lambda text: ""),
-        plain(_void_text),
+        plain(lambda value: ""),
         plain(lambda data: ""),
         plain(lambda value: b""),
     ),

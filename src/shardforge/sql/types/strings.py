@@ -27,16 +27,16 @@ def same(text: str) -> str:
 # ---------------------------------------------------------------- lengths
 
 
-def length_typmod_in(name: str, length_max: int, header: int = 0) -> Callable[[list[int]], int]:
+def length_typmod_in(name: str, length_max: int, header: int = 0, what: str = "length") -> Callable[[list[int]], int]:
     """Build the typmod parser for a length, as in `varchar(20)`. The typmod is the length plus `header`."""
 
     def typmod_in(numbers: list[int]) -> int:
         if len(numbers) != 1:
             raise QueryError("invalid type modifier", "22023")
         if numbers[0] < 1:
-            raise QueryError(f"length for type {name} must be at least 1", "22023")
+            raise QueryError(f"{what} for type {name} must be at least 1", "22023")
         if numbers[0] > length_max:
-            raise QueryError(f"length for type {name} cannot exceed {length_max}", "22023")
+            raise QueryError(f"{what} for type {name} cannot exceed {length_max}", "22023")
         return numbers[0] + header
 
     return typmod_in

@@ -18,7 +18,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Output, TypeSettings, bad_binary, cut_short, plain
+from shardforge.sql.types.base import Codec, Output, TypeSettings, cut_short, plain, wrong_size
 from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, group_of
@@ -175,10 +175,8 @@ def _receive(data: bytes) -> Cube:
         raise QueryError("cube dimension is too large", "54000", detail=TOO_MANY)
     corners = 1 if head & _IS_POINT else 2
     size = _HEAD.size + 8 * count * corners
-    if len(data) < size:
-        raise cut_short()
-    if len(data) > size:
-        raise bad_binary()
+    if len(data) != size:
+        raise wrong_size(data, size)
     numbers = struct.unpack_from(f"!{count * corners}d", data, _HEAD.size)
     return (numbers,) if corners == 1 else (numbers[:count], numbers[count:])
 

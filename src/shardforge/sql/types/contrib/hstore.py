@@ -23,7 +23,7 @@ from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_bi
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.json.long_trees import list_of
-from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.sql.types.tokens import TokenPattern, behind_blanks, group_of
 
 type Hstore = Sequence[tuple[str, str | None]]
 """A `frozen` sequence of pairs, in jsonb key order."""
@@ -31,7 +31,6 @@ type Hstore = Sequence[tuple[str, str | None]]
 _QUOTED: Final = r'"((?:[^"\\]++|\\.)*)"'
 _KEY: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]++|\\.)*))\s*", re.DOTALL | re.ASCII)
 _VALUE: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s,\\]|\\.)(?:[^\s,\\]++|\\.)*))\s*", re.DOTALL | re.ASCII)
-_SPACE: Final = re.compile(r"\s*+", re.ASCII)
 _ESCAPE: Final = TokenPattern(r"\\(.)", re.DOTALL)
 _NUMBER: Final = struct.Struct("!i")
 
@@ -49,10 +48,6 @@ def _broken(text: str, at: int) -> QueryError:
     return QueryError(f'Syntax error near "{text[at]}" at position {at}', "22P02")
 
 
-def _behind_space(text: str, at: int) -> int:
-    return sliced.run_end(_SPACE, text, at)
-
-
 def _part(found: re.Match[str]) -> str:
     return _ESCAPE.sub(itemgetter(1), group_of(found, 2 if found.start(1) < 0 else 1))
 
@@ -63,7 +58,7 @@ def parse_hstore(text: str) -> Hstore:
 
 
 def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
-    at = _behind_space(text, 0)
+    at = behind_blanks(text, 0)
     while at < len(text):
         yield_point()
         key = _KEY.match(text, at)
@@ -79,7 +74,7 @@ def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
         at = value.end()
         if at < len(text) and text[at] != ",":
             raise _broken(text, at)
-        at = _behind_space(text, at + 1)
+        at = behind_blanks(text, at + 1)
 
 
 def _quoted(text: str) -> str:

@@ -18,6 +18,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Output, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import codec
+from shardforge.sql.types.strings import length_typmod_in
 
 DIMENSIONS_MAX: Final = 16_000
 _SINGLE: Final = np.dtype("<f4")
@@ -80,7 +81,7 @@ class VectorType:
             plain(self.send),
             sort_key=self.order_of,
             coercion=self._coercion,
-            typmod_in=self._typmod,
+            typmod_in=length_typmod_in(self.name, DIMENSIONS_MAX, what="dimensions"),
             typmod_out=lambda typmod: f"({typmod})",
         )
 
@@ -129,15 +130,6 @@ class VectorType:
             return value
 
         return check
-
-    def _typmod(self, numbers: list[int]) -> int:
-        if len(numbers) != 1:
-            raise QueryError("invalid type modifier", "22023")
-        if numbers[0] < 1:
-            raise QueryError(f"dimensions for type {self.name} must be at least 1", "22023")
-        if numbers[0] > DIMENSIONS_MAX:
-            raise QueryError(f"dimensions for type {self.name} cannot exceed {DIMENSIONS_MAX}", "22023")
-        return numbers[0]
 
 
 class BitVectors:

@@ -19,6 +19,7 @@ from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen, in_a_row
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.types.json.text import unsupported_escape
 from shardforge.sql.types.long_numbers import DIGITS_MAX
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.regex_parser import parse_regex
@@ -117,11 +118,7 @@ def _unescape(text: str) -> str:
                 raise _error(match[0], f"invalid {kind} sequence")
             return _CONTROL.get(match[4], match[4])
         if int(code, 16) == 0:
-            raise QueryError(
-                "unsupported Unicode escape sequence",
-                "22P05",
-                detail="\\u0000 cannot be converted to text.",
-            )
+            raise unsupported_escape()
         if int(code, 16) > sys.maxunicode:
             raise QueryError("invalid Unicode code point", "42601")
         return chr(int(code, 16))
@@ -358,10 +355,8 @@ class _Parser:
     def primary(self) -> PathNode:
         kind, value, _ = self.tokens[self.at]
         self.at += 1
-        if kind == "string":
-            return PathNode("string", value=value)
-        if kind == "variable":
-            return PathNode("variable", value=value)
+        if kind in ("string", "variable"):
+            return PathNode(kind, value=value)
         if kind == "number":
             return PathNode("number", value=_number(value))
         if kind == "constant":
