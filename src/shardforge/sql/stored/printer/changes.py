@@ -28,6 +28,7 @@ from shardforge.sql.stored.printer.selects import (
     relation_text,
     row_texts,
     statement,
+    unprinted_outputs,
     values_text,
 )
 from shardforge.sql.stored.printer.state import HALF_STEP, STEP, Printer, prints, quoted
@@ -131,18 +132,8 @@ def _inserted(p: Printer, node: Node, columns: Sequence[str]) -> str:
     else:
         source = values_text(p, lists) if lists else query_text(p, node["selectStmt"], named=False)
     names = [_assigned(p, item["ResTarget"]) for item in node.get("cols", [])]
-    names = names or [quote_identifier(name) for name in columns[: _width(p, select)]]
+    names = names or [quote_identifier(name) for name in columns[: len(unprinted_outputs(p, select))]]
     return (f"({', '.join(names)}) " if names else "") + _OVERRIDING.get(node.get("override", ""), "") + source
-
-
-def _width(p: Printer, select: Node) -> int:
-    """The number of a query's columns."""
-    while "larg" in select:
-        select = select["larg"]
-    if "valuesLists" in select:
-        return len(row_texts(p, select["valuesLists"][0]))
-    with p.ranges.query(select.get("fromClause", [])):
-        return len(outputs_of(p, select.get("targetList", [])))
 
 
 def _assignments(p: Printer, items: Sequence[Node]) -> str:

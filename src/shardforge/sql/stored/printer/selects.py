@@ -161,7 +161,7 @@ def _renamed_values(node: Node) -> Node | None:
 
 
 def _values(p: Printer, node: Node, names: Sequence[str]) -> str:
-    outputs, rows = _unprinted_outputs(p, node), values_text(p, node["valuesLists"])
+    outputs, rows = unprinted_outputs(p, node), values_text(p, node["valuesLists"])
     if not names or list(names) == [output.name for output in outputs]:
         return lead(p) + rows
     text = outputs_text(p, f"{lead(p)}SELECT", outputs, named=True, names=names)
@@ -282,17 +282,17 @@ def _last_clauses(p: Printer, node: Node, level: Level, outputs: Sequence[Output
 
 def _sort_key(p: Printer, select: Node, node: Node, outputs: Sequence[Output] | None) -> str:
     if outputs is None:
-        while "larg" in select:
-            select = select["larg"]
-        names = [output.name for output in _unprinted_outputs(p, select)]
+        names = [output.name for output in unprinted_outputs(p, select)]
         return str(_place(node, names) + 1)
     if "valuesLists" in select:
-        outputs = _unprinted_outputs(p, select)
+        outputs = unprinted_outputs(p, select)
     return _key(p, node, outputs)
 
 
-def _unprinted_outputs(p: Printer, select: Node) -> list[Output]:
+def unprinted_outputs(p: Printer, select: Node) -> list[Output]:
     """The output columns of VALUES, or of the first branch of a set operation."""
+    while "larg" in select:
+        select = select["larg"]
     if "valuesLists" not in select:
         with p.ranges.query(select.get("fromClause", [])):
             return outputs_of(p, select.get("targetList", []))
