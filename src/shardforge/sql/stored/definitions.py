@@ -24,12 +24,8 @@ from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
 
 _COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
-_ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
-
-
-def columns_of_check(table: Table, check: Check) -> frozenset[int]:
-    """The ids of the columns that a check uses."""
-    return columns_in(table, check.expression)
+KEY_ACTIONS: Final = {"a": "NO ACTION", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
+"""The SQL for each action of a foreign key."""
 
 
 def collation_below(table: Table, part: IndexColumn) -> str:
@@ -37,6 +33,10 @@ def collation_below(table: Table, part: IndexColumn) -> str:
     used = {part.column_id} if part.expression is None else columns_in(table, part.expression)
     named = {column.collation for column in table.columns if column.id in used and column.collation}
     return named.pop() if len(named) == 1 else ""
+
+
+def _included(table: Table, index: Index) -> str:
+    return f" INCLUDE ({_column_list(table, index.include)})" if index.include else ""
 
 
 def _options(index: Index) -> str:
@@ -108,8 +108,7 @@ class Definitions:
         text = (
             f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({', '.join(columns)})"
         )
-        if index.include:
-            text += f" INCLUDE ({_column_list(table, index.include)})"
+        text += _included(table, index)
         if index.nulls_not_distinct:
             text += " NULLS NOT DISTINCT"
         text += _options(index)
@@ -180,10 +179,7 @@ class Definitions:
         if index.nulls_not_distinct:
             word += " NULLS NOT DISTINCT"
         columns = _column_list(table, [part.column_id for part in index.columns])
-        text = f"{word} ({columns})"
-        if index.include:
-            text += f" INCLUDE ({_column_list(table, index.include)})"
-        return text + _timing(index)
+        return f"{word} ({columns})" + _included(table, index) + _timing(index)
 
     def _exclusion(self, table: Table, index: Index, *, pretty: bool) -> str:
         parts = []
@@ -192,8 +188,7 @@ class Definitions:
             assert row is not None, "the operator is one of PostgreSQL's"
             parts.append(f"{self._index_element(table, index, part, pretty=pretty)} WITH {row.oprname}")
         text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
-        if index.include:
-            text += f" INCLUDE ({_column_list(table, index.include)})"
+        text += _included(table, index)
         text += _options(index)
         if index.predicate is not None:
             text += f" WHERE ({self.expression(table, index.predicate, pretty=pretty)})"
@@ -216,9 +211,9 @@ class Definitions:
         if key.match_full:
             text += " MATCH FULL"
         if key.on_update != "a":
-            text += f" ON UPDATE {_ACTIONS[key.on_update]}"
+            text += f" ON UPDATE {KEY_ACTIONS[key.on_update]}"
         if key.on_delete != "a":
-            text += f" ON DELETE {_ACTIONS[key.on_delete]}"
+            text += f" ON DELETE {KEY_ACTIONS[key.on_delete]}"
         if key.delete_columns:
             text += f" ({_column_list(table, key.delete_columns)})"
         text += _timing(key)

@@ -15,16 +15,8 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, rows_of
 
-_MODES = {
-    1: "AccessShareLock",
-    2: "RowShareLock",
-    3: "RowExclusiveLock",
-    4: "ShareUpdateExclusiveLock",
-    5: "ShareLock",
-    6: "ShareRowExclusiveLock",
-    7: "ExclusiveLock",
-    8: "AccessExclusiveLock",
-}
+_MODES: dict[int, str] = {mode: f"{mode.name.title().replace('_', '')}Lock" for mode in TableLockMode}
+"""PostgreSQL's name for each table lock mode, such as AccessShareLock."""
 _ROW_MODES = ("AccessShareLock", "RowShareLock", "ExclusiveLock", "AccessExclusiveLock", "AccessExclusiveLock")
 """The table lock mode that PostgreSQL's tupleLockExtraInfo reports for each row lock strength, weakest first."""
 

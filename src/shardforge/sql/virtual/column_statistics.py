@@ -5,7 +5,6 @@ Source: PostgreSQL 15, src/backend/catalog/system_views.sql.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -17,6 +16,7 @@ from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics,
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.types.array import format_array
+from shardforge.sql.types.floats import single
 from shardforge.sql.types.registry import output_function
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of
@@ -27,7 +27,6 @@ _SCALING: Final = 0.1
 _SLOTS: Final = 5
 _COMMON, _HISTOGRAM = 1, 2
 _LESS, _EQUAL = 1, 3
-_REAL: Final = struct.Struct("f")
 
 
 @rows_of("pg_stats")
@@ -103,18 +102,13 @@ def _record(
         "attname": column,
         "type": found.type_oid,
         "inherited": False,
-        "null_frac": _real(found.null_share),
+        "null_frac": single(found.null_share),
         "avg_width": found.width,
-        "n_distinct": _real(-min(1.0, found.distinct / rows) if scales else found.distinct),
+        "n_distinct": single(-min(1.0, found.distinct / rows) if scales else found.distinct),
         "most_common_vals": _array_text(ctx, found.type_oid, found.common_values),
-        "most_common_freqs": Array([_real(share) for share in found.common_shares]) if found.common_shares else None,
+        "most_common_freqs": Array([single(share) for share in found.common_shares]) if found.common_shares else None,
         "histogram_bounds": _array_text(ctx, found.type_oid, found.histogram_values),
     }
-
-
-def _real(number: float) -> float:
-    rounded: float = _REAL.unpack(_REAL.pack(number))[0]
-    return rounded
 
 
 def _array_text(ctx: VirtualContext, type_oid: int, stored: Sequence[bytes]) -> str | None:

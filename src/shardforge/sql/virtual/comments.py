@@ -129,8 +129,6 @@ def schema_comment(ctx: VirtualContext, schema: Schema) -> Iterator[Record]:
 def pg_shdescription(ctx: VirtualContext) -> Iterator[Record]:
     """Comments of databases and roles."""
     for database in ctx.snapshot.databases():
-        if database.comment is not None:
-            yield {"objoid": database.id, "classoid": DATABASE, "description": database.comment}
+        yield from _described(database.id, DATABASE, database.comment)
     for role in ctx.snapshot.roles():
-        if role.comment is not None:
-            yield {"objoid": role.id, "classoid": AUTHID, "description": role.comment}
+        yield from _described(role.id, AUTHID, role.comment)

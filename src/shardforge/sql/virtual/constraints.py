@@ -13,6 +13,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.pgdata import btree_operators
+from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
@@ -126,9 +127,7 @@ def _parent_has(snapshot: CatalogSnapshot, table: Table, check: Check) -> bool:
 
 
 def _check(table: Table, check: Check, inherited: bool) -> Record:
-    from shardforge.sql.stored.definitions import columns_of_check
-
-    used = columns_of_check(table, check)
+    used = columns_in(table, check.expression)
     descent = Descent(1, local=False) if inherited else OWN
     if table.inheritance is not None:
         descent = table.inheritance.checks.get(check.oid, OWN)

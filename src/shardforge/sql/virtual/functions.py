@@ -63,31 +63,23 @@ def _procs_of(source: str) -> tuple[Record, ...]:
 
 def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
     return {
-        "oid": p.oid,
-        "proname": p.proname,
+        **p._asdict(),
         "pronamespace": PG_CATALOG,
         "proowner": 10,
         "prolang": languages.get(p.prolang, 12),
         "procost": 1.0,
         "prorows": 1000.0 if p.proretset else 0.0,
-        "provariadic": p.provariadic,
         "prosupport": 0,
-        "prokind": p.prokind,
         "prosecdef": False,
         "proleakproof": False,
-        "proisstrict": p.proisstrict,
-        "proretset": p.proretset,
-        "provolatile": p.provolatile,
         "proparallel": "s",
         "pronargs": p.pronargs,
         "pronargdefaults": p.pronargdefaults,
-        "prorettype": p.prorettype,
         "proargtypes": vector(list(p.proargtypes)),
         "proallargtypes": Array(p.proallargtypes) if p.proallargtypes else None,
         "proargmodes": Array(p.proargmodes) if p.proargmodes else None,
         "proargnames": Array(p.proargnames) if p.proargnames else None,
         "proargdefaults": packed_list(p.defaults),
-        "prosrc": p.prosrc,
     }
 
 
@@ -147,27 +139,19 @@ def pg_aggregate(ctx: VirtualContext) -> Iterator[Record]:
         if not _is_listed(ctx, a.aggfnoid):
             continue
         yield {
-            "aggfnoid": a.aggfnoid,
-            "aggkind": a.aggkind,
-            "aggnumdirectargs": a.aggnumdirectargs,
-            "aggtransfn": a.aggtransfn,
-            "aggfinalfn": a.aggfinalfn,
+            **a._asdict(),
             "aggcombinefn": 0,
             "aggserialfn": 0,
             "aggdeserialfn": 0,
             "aggmtransfn": 0,
             "aggminvtransfn": 0,
             "aggmfinalfn": 0,
-            "aggfinalextra": a.aggfinalextra,
             "aggmfinalextra": False,
             "aggfinalmodify": "r",
             "aggmfinalmodify": "r",
-            "aggsortop": a.aggsortop,
-            "aggtranstype": a.aggtranstype,
             "aggtransspace": 0,
             "aggmtranstype": 0,
             "aggmtransspace": 0,
-            "agginitval": a.agginitval,
         }
 
 
@@ -189,23 +173,7 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
     found += [(operator_row(known, own), own.schema_id, own.owner) for known, own in ctx.snapshot.routines.operators()]
     for o, schema, owner in found:
         restrict, join = _estimators().get(o.oid, (0, 0))
-        yield {
-            "oid": o.oid,
-            "oprname": o.oprname,
-            "oprnamespace": schema,
-            "oprowner": owner,
-            "oprkind": o.oprkind,
-            "oprcanmerge": o.oprcanmerge,
-            "oprcanhash": o.oprcanhash,
-            "oprleft": o.oprleft,
-            "oprright": o.oprright,
-            "oprresult": o.oprresult,
-            "oprcom": o.oprcom,
-            "oprnegate": o.oprnegate,
-            "oprcode": o.oprcode,
-            "oprrest": restrict,
-            "oprjoin": join,
-        }
+        yield {**o._asdict(), "oprnamespace": schema, "oprowner": owner, "oprrest": restrict, "oprjoin": join}
 
 
 @kept_rows_of("pg_cast")
@@ -214,14 +182,7 @@ def pg_cast(ctx: VirtualContext) -> Iterator[Record]:
     for c in pgdata.casts().values():
         if not _is_listed(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
             continue
-        yield {
-            "oid": c.oid,
-            "castsource": c.castsource,
-            "casttarget": c.casttarget,
-            "castfunc": c.castfunc,
-            "castcontext": c.castcontext,
-            "castmethod": c.castmethod,
-        }
+        yield c._asdict()
     for function, cast in ctx.snapshot.routines.casts.values():
         yield {
             "oid": cast.oid,

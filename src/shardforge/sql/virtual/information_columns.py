@@ -40,7 +40,6 @@ from shardforge.sql.virtual.information_objects import (
     yes_no,
 )
 from shardforge.sql.virtual.information_types import collation_facts, collation_of, facts_below, type_facts, type_names
-from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.row_cache import Printed
 
 
@@ -103,9 +102,7 @@ def _type_of(ctx: VirtualContext, column: Column) -> Record:
         **facts_below(ctx, domain),
         **collation,
         "is_nullable": yes_no(not (column.not_null or domain.not_null)),
-        "domain_catalog": ctx.snapshot.database.name,
-        "domain_schema": schema_name(ctx, domain.schema_id),
-        "domain_name": domain.name,
+        **name_of(ctx, "domain", domain),
     }
 
 
@@ -141,9 +138,7 @@ def column_column_usage(ctx: VirtualContext) -> Iterator[Record]:
             if column.generated is not None and not column.dropped:
                 for used in sorted(columns_in(table, column.generated)):
                     yield {
-                        "table_catalog": ctx.snapshot.database.name,
-                        "table_schema": schema_name(ctx, table.schema_id),
-                        "table_name": table.name,
+                        **name_of(ctx, "table", table),
                         "column_name": names[used],
                         "dependent_column": column.name,
                         AUDIENCE: owners(table),

@@ -6,7 +6,6 @@ NOT NULL appears as a check constraint, as in PostgreSQL. Source: PostgreSQL 15,
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from shardforge.sql.catalog.descriptors import (
     Check,
@@ -18,7 +17,8 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.expressions.contexts import value_table
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.stored.definitions import Definitions, columns_of_check
+from shardforge.sql.stored.definitions import KEY_ACTIONS, Definitions
+from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.audience import (
@@ -32,6 +32,7 @@ from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.information_objects import (
     Listed,
+    name_of,
     of_relations,
     of_types,
     yes_no,
@@ -39,14 +40,6 @@ from shardforge.sql.virtual.information_objects import (
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 from shardforge.sql.virtual.row_cache import Printed
-
-_ACTIONS: Final = {
-    "a": "NO ACTION",
-    "r": "RESTRICT",
-    "c": "CASCADE",
-    "n": "SET NULL",
-    "d": "SET DEFAULT",
-}
 
 
 def _place(ctx: VirtualContext, table: Table | Domain, prefix: str) -> Record:
@@ -69,8 +62,7 @@ def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
     for table in ctx.snapshot.tables():
         common = {
             **_place(ctx, table, "constraint"),
-            **_place(ctx, table, "table"),
-            "table_name": table.name,
+            **name_of(ctx, "table", table),
             "is_deferrable": "NO",
             "initially_deferred": "NO",
             "enforced": "YES",
@@ -112,7 +104,7 @@ def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """Columns of primary keys, unique constraints and foreign keys, in order."""
     for table in ctx.snapshot.tables():
         names = {c.id: c.name for c in table.columns}
-        common = {**_place(ctx, table, "constraint"), **_place(ctx, table, "table"), "table_name": table.name}
+        common = {**_place(ctx, table, "constraint"), **name_of(ctx, "table", table)}
         for index in visible_indexes(table):
             if index.constraint and not index.exclusion:
                 for position, part in enumerate(index.columns, start=1):
@@ -157,8 +149,8 @@ def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 "constraint_name": key.name,
                 **unique,
                 "match_option": "FULL" if key.match_full else "NONE",
-                "update_rule": _ACTIONS[key.on_update],
-                "delete_rule": _ACTIONS[key.on_delete],
+                "update_rule": KEY_ACTIONS[key.on_update],
+                "delete_rule": KEY_ACTIONS[key.on_delete],
                 AUDIENCE: holders(table, BEYOND_SELECT),
             }
 
@@ -189,7 +181,7 @@ def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int,
             if index.constraint and not index.exclusion:
                 yield table, index.name, table, tuple(p.column_id for p in index.columns)
         for check in table.checks:
-            yield table, check.name, table, tuple(sorted(columns_of_check(table, check)))
+            yield table, check.name, table, tuple(sorted(columns_in(table, check.expression)))
         for key in table.foreign_keys:
             target = ctx.snapshot.table_by_id(key.target)
             if target is not None:
@@ -208,8 +200,7 @@ def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
         names = {c.id: c.name for c in table.columns}
         for column_id in ids:
             yield {
-                **_place(ctx, table, "table"),
-                "table_name": table.name,
+                **name_of(ctx, "table", table),
                 "column_name": names[column_id],
                 **_place(ctx, owner, "constraint"),
                 "constraint_name": name,
@@ -223,8 +214,7 @@ def constraint_table_usage(ctx: VirtualContext) -> Iterator[Record]:
     for owner, name, table, _ in _usages(ctx):
         if not any(check.name == name for check in owner.checks):
             yield {
-                **_place(ctx, table, "table"),
-                "table_name": table.name,
+                **name_of(ctx, "table", table),
                 **_place(ctx, owner, "constraint"),
                 "constraint_name": name,
                 AUDIENCE: owners(table),

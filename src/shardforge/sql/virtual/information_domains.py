@@ -18,6 +18,7 @@ from shardforge.sql.virtual.audience import (
     holders,
 )
 from shardforge.sql.virtual.base import INFORMATION, Record, reader_of, rows_of, wanted_schemas
+from shardforge.sql.virtual.information_objects import name_of, named
 from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
 
@@ -31,16 +32,13 @@ def _wanted_types[T](ctx: VirtualContext, kind: type[T]) -> Iterator[T]:
 @rows_of("domains", INFORMATION)
 def domains(ctx: VirtualContext) -> Iterator[Record]:
     """Domains, with their base types."""
-    database = ctx.snapshot.database.name
     for domain in (*INFORMATION_DOMAINS, *_wanted_types(ctx, Domain)):
         facts = facts_below(ctx, domain)
         if facts["data_type"] == "ARRAY":  # only this view spells out the array type
             built_in = facts["udt_schema"] == "pg_catalog"
             facts["data_type"] = format_type(domain.type_oid, None) if built_in else "USER-DEFINED"
         yield {
-            "domain_catalog": database,
-            "domain_schema": schema_name(ctx, domain.schema_id),
-            "domain_name": domain.name,
+            **name_of(ctx, "domain", domain),
             **facts,
             **collation_facts(ctx, domain.collation or ("C" if domain.type_oid == oids.NAME else "")),
             "domain_default": None if domain.default is None else expression_text(reader_of(ctx), domain.default),
@@ -52,17 +50,12 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("domain_constraints", INFORMATION)
 def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """The CHECKs of domains."""
-    database = ctx.snapshot.database.name
     for domain in (*INFORMATION_DOMAINS, *_wanted_types(ctx, Domain)):
         schema = schema_name(ctx, domain.schema_id)
         for check in domain.checks:
             yield {
-                "constraint_catalog": database,
-                "constraint_schema": schema,
-                "constraint_name": check.name,
-                "domain_catalog": database,
-                "domain_schema": schema,
-                "domain_name": domain.name,
+                **named(ctx, "constraint", schema, check.name),
+                **name_of(ctx, "domain", domain),
                 "is_deferrable": "NO",
                 "initially_deferred": "NO",
                 AUDIENCE: holders(domain, "U"),
@@ -74,9 +67,7 @@ def user_defined_types(ctx: VirtualContext) -> Iterator[Record]:
     """Composite types."""
     for composite in _wanted_types(ctx, CompositeType):
         yield {
-            "user_defined_type_catalog": ctx.snapshot.database.name,
-            "user_defined_type_schema": schema_name(ctx, composite.schema_id),
-            "user_defined_type_name": composite.name,
+            **name_of(ctx, "user_defined_type", composite),
             "user_defined_type_category": "STRUCTURED",
             "is_instantiable": "YES",
             AUDIENCE: holders(composite, "U"),

@@ -28,7 +28,7 @@ from shardforge.sql.virtual.information_objects import (
     of_relations,
     yes_no,
 )
-from shardforge.sql.virtual.listings import owner_name, schema_name
+from shardforge.sql.virtual.listings import owner_name
 from shardforge.sql.virtual.roles import listed_roles
 
 _PRECISION: Final = {21: (16, 2, 0), 23: (32, 2, 0), 20: (64, 2, 0)}
@@ -81,9 +81,7 @@ def views(ctx: VirtualContext) -> Iterator[Record]:
     for view in ctx.snapshot.views():
         events = writable_events(ctx.snapshot, view)
         yield {
-            "table_catalog": ctx.snapshot.database.name,
-            "table_schema": schema_name(ctx, view.schema_id),
-            "table_name": view.name,
+            **name_of(ctx, "table", view),
             "view_definition": view_text(reader_of(ctx), view, Style()) if acts_as(ctx, view.owner) else None,
             "check_option": view.check_option.upper() or "NONE",
             "is_updatable": yes_no({"u", "d"} <= events),
@@ -103,9 +101,7 @@ def sequences(ctx: VirtualContext) -> Iterator[Record]:
             continue
         precision, radix, scale = _PRECISION[s.type_oid]
         yield {
-            "sequence_catalog": ctx.snapshot.database.name,
-            "sequence_schema": schema_name(ctx, s.schema_id),
-            "sequence_name": s.name,
+            **name_of(ctx, "sequence", s),
             "data_type": format_type(s.type_oid),
             "numeric_precision": precision,
             "numeric_precision_radix": radix,

@@ -12,8 +12,10 @@ from shardforge.sql.catalog.descriptors import Column, Domain
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.types import oids
+from shardforge.sql.types.numeric import precision_and_scale
 from shardforge.sql.types.registry import find_type, format_type
 from shardforge.sql.virtual.base import Record
+from shardforge.sql.virtual.information_objects import named
 from shardforge.sql.virtual.listings import schema_name
 
 _INTEGERS: Final = {oids.INT2: 16, oids.INT4: 32, oids.INT8: 64}
@@ -25,12 +27,7 @@ def type_names(ctx: VirtualContext, oid: int, prefix: str = "udt") -> Record:
     """`data_type`, and the catalog, schema and name of a type in the columns that begin with `prefix`."""
     schema, name, is_array = _located(ctx, oid)
     plain = format_type(oid, None) if schema == "pg_catalog" else "USER-DEFINED"
-    return {
-        "data_type": "ARRAY" if is_array else plain,
-        f"{prefix}_catalog": ctx.snapshot.database.name,
-        f"{prefix}_schema": schema,
-        f"{prefix}_name": name,
-    }
+    return {"data_type": "ARRAY" if is_array else plain, **named(ctx, prefix, schema, name)}
 
 
 def _located(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
@@ -87,7 +84,7 @@ def _sizes(oid: int, typmod: int) -> Record:
     if oid == oids.NUMERIC:
         if typmod < 0:
             return {"numeric_precision_radix": 10}
-        precision, scale = (typmod - 4) >> 16 & 0xFFFF, ((typmod - 4) & 0x7FF ^ 1024) - 1024
+        precision, scale = precision_and_scale(typmod)
         return {"numeric_precision": precision, "numeric_precision_radix": 10, "numeric_scale": scale}
     if oid == oids.DATE:
         return {"datetime_precision": 0}
@@ -110,8 +107,5 @@ def collation_facts(ctx: VirtualContext, kept: str) -> Record:
     if kept in ("", "default"):
         return {}
     found = ctx.snapshot.objects.get(own_oid(kept))
-    return {
-        "collation_catalog": ctx.snapshot.database.name,
-        "collation_schema": "pg_catalog" if found is None else schema_name(ctx, found.schema_id),
-        "collation_name": kept if found is None else found.name,
-    }
+    schema = "pg_catalog" if found is None else schema_name(ctx, found.schema_id)
+    return named(ctx, "collation", schema, kept if found is None else found.name)

@@ -230,7 +230,6 @@ def relation_classes(ctx: VirtualContext) -> Iterator[Record]:
                 relhasrules=True,
                 relhastriggers=bool(relation.triggers),
                 relfilenode=0,
-                reltuples=-1.0,
                 reloptions=_view_options(relation),
             )
         else:
@@ -434,9 +433,7 @@ def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
 @kept_rows_of("pg_sequence", by_relation=True)
 def pg_sequence(ctx: VirtualContext) -> Iterator[Record]:
     """Definitions of sequences."""
-    for s in ctx.snapshot.relations():
-        if not isinstance(s, Sequence):
-            continue
+    for s in ctx.snapshot.sequences():
         yield {
             "seqrelid": s.id,
             "seqtypid": s.type_oid,

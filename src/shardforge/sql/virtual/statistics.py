@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Final
 
+from shardforge.sql.catalog.descriptors import Sequence, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
@@ -28,6 +29,10 @@ def _zeros(ctx: VirtualContext, view: str) -> Record:
     return {
         c.name: _ZEROS[c.type_oid] for c in ctx.snapshot.virtual["pg_catalog", view].columns if c.type_oid in _ZEROS
     }
+
+
+def _relation(ctx: VirtualContext, relation: Table | Sequence) -> Record:
+    return {"relid": relation.id, "schemaname": schema_name(ctx, relation.schema_id), "relname": relation.name}
 
 
 def _counted_since(ctx: VirtualContext, reset_us: int) -> int:
@@ -89,9 +94,7 @@ def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
         used = [ctx.index_scans(index) for index in table.indexes]
         yield {
             **zeros,
-            "relid": table.id,
-            "schemaname": schema_name(ctx, table.schema_id),
-            "relname": table.name,
+            **_relation(ctx, table),
             "seq_scan": metrics.scans,
             "seq_tup_read": metrics.rows_scanned,
             "idx_scan": sum(scans for scans, _ in used),
@@ -121,16 +124,7 @@ def pg_stat_indexes(ctx: VirtualContext) -> Iterator[Record]:
 def _indexes(ctx: VirtualContext) -> Iterator[tuple[Index, Record]]:
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
-            yield (
-                index,
-                {
-                    "relid": table.id,
-                    "indexrelid": index.id,
-                    "schemaname": schema_name(ctx, table.schema_id),
-                    "relname": table.name,
-                    "indexrelname": index.name,
-                },
-            )
+            yield index, {**_relation(ctx, table), "indexrelid": index.id, "indexrelname": index.name}
 
 
 @rows_of("pg_statio_user_tables")
@@ -139,7 +133,7 @@ def pg_statio_tables(ctx: VirtualContext) -> Iterator[Record]:
     """A row of zeros for each table."""
     zeros = _zeros(ctx, "pg_statio_all_tables")
     for table in ctx.snapshot.tables():
-        yield {**zeros, "relid": table.id, "schemaname": schema_name(ctx, table.schema_id), "relname": table.name}
+        yield {**zeros, **_relation(ctx, table)}
 
 
 @rows_of("pg_statio_user_indexes")
@@ -155,8 +149,7 @@ def pg_statio_indexes(ctx: VirtualContext) -> Iterator[Record]:
 def pg_statio_sequences(ctx: VirtualContext) -> Iterator[Record]:
     """A row of zeros for each sequence."""
     for sequence in ctx.snapshot.sequences():
-        named = {"relid": sequence.id, "schemaname": schema_name(ctx, sequence.schema_id), "relname": sequence.name}
-        yield {**named, "blks_read": 0, "blks_hit": 0}
+        yield {**_relation(ctx, sequence), "blks_read": 0, "blks_hit": 0}
 
 
 def _shared(ctx: VirtualContext, name: str) -> Record:

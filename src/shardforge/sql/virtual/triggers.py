@@ -75,9 +75,7 @@ def triggers(ctx: VirtualContext) -> Iterator[Record]:
                     kind = (event, trigger.row, trigger.timing)
                     alike[kind] += 1
                     yield {
-                        "trigger_catalog": name,
-                        "trigger_schema": schema,
-                        "trigger_name": trigger.name,
+                        **named(ctx, "trigger", schema, trigger.name),
                         "event_manipulation": _EVENTS[event],
                         "event_object_catalog": name,
                         "event_object_schema": schema,

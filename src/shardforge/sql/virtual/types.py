@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from functools import cache
 from typing import Final
@@ -20,6 +19,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG, SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.types import oids
+from shardforge.sql.types.floats import single
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.row_cache import Divided, Printed
@@ -43,6 +43,26 @@ _ANALYZERS: Final = {
 }
 """pg_type.typanalyze, by the type's input function."""
 
+_FUNCTION_COLUMNS: Final = ("typsubscript", "typinput", "typoutput", "typreceive", "typsend", "typmodin", "typmodout")
+"""The columns that `pgdata` holds as function names."""
+
+_DEFAULTS: Final[Record] = {
+    "typispreferred": False,
+    "typisdefined": True,
+    "typdelim": ",",
+    "typrelid": 0,
+    "typsubscript": 0,
+    "typelem": 0,
+    "typmodin": 0,
+    "typmodout": 0,
+    "typanalyze": 0,
+    "typnotnull": False,
+    "typbasetype": 0,
+    "typtypmod": -1,
+    "typndims": 0,
+    "typcollation": 0,
+}
+
 
 @cache
 def function_named(name: str) -> int:
@@ -63,112 +83,63 @@ def _extension_types(name: str) -> tuple[Record, ...]:
 
 def _system_type(t: pgdata.TypeRow) -> Record:
     return {
-        "oid": t.oid,
-        "typname": t.typname,
+        **_DEFAULTS,
+        **t._asdict(),
+        **{column: function_named(getattr(t, column)) for column in _FUNCTION_COLUMNS},
         "typnamespace": PG_CATALOG,
         "typowner": 10,
-        "typlen": t.typlen,
-        "typbyval": t.typbyval,
-        "typtype": t.typtype,
-        "typcategory": t.typcategory,
-        "typispreferred": t.typispreferred,
-        "typisdefined": True,
-        "typdelim": t.typdelim,
-        "typrelid": 0,
-        "typsubscript": function_named(t.typsubscript),
-        "typelem": t.typelem,
-        "typarray": t.typarray,
-        "typinput": function_named(t.typinput),
-        "typoutput": function_named(t.typoutput),
-        "typreceive": function_named(t.typreceive),
-        "typsend": function_named(t.typsend),
-        "typmodin": function_named(t.typmodin),
-        "typmodout": function_named(t.typmodout),
         "typanalyze": function_named(_ANALYZERS.get(t.typinput, "")),
-        "typalign": t.typalign,
-        "typstorage": t.typstorage,
-        "typnotnull": False,
-        "typbasetype": 0,
-        "typtypmod": -1,
-        "typndims": 0,
-        "typcollation": t.typcollation,
     }
 
 
-def _row_type(relation: Table | View | CompositeType | VirtualTable, *, array: bool) -> Record:
-    if isinstance(relation, VirtualTable):
-        schema, owner = SYSTEM_SCHEMAS[relation.schema], SUPERUSER
-    else:
-        schema, owner = relation.schema_id, relation.owner
-    oid, other = relation.type_oid, relation.array_type_oid
-    name, prefix = relation.name, "array" if array else "record"
+def _io_functions(prefix: str) -> Record:
     return {
-        "oid": other if array else oid,
-        "typname": f"_{name}" if array else name,
-        "typnamespace": schema,
-        "typowner": owner,
-        "typlen": -1,
-        "typbyval": False,
-        "typtype": "b" if array else "c",
-        "typcategory": "A" if array else "C",
-        "typispreferred": False,
-        "typisdefined": True,
-        "typdelim": ",",
-        "typrelid": 0 if array else relation.id,
-        "typsubscript": function_named("array_subscript_handler") if array else 0,
-        "typelem": oid if array else 0,
-        "typarray": 0 if array else other,
         "typinput": function_named(f"{prefix}_in"),
         "typoutput": function_named(f"{prefix}_out"),
         "typreceive": function_named(f"{prefix}_recv"),
         "typsend": function_named(f"{prefix}_send"),
-        "typmodin": 0,
-        "typmodout": 0,
-        "typanalyze": function_named("array_typanalyze") if array else 0,
-        "typalign": "d",
-        "typstorage": "x",
-        "typnotnull": False,
-        "typbasetype": 0,
-        "typtypmod": -1,
-        "typndims": 0,
-        "typcollation": 0,
     }
+
+
+def _ownership(ctx: VirtualContext, found: UserType) -> Record:
+    return {"typnamespace": found.schema_id, "typowner": found.owner, "typacl": list_text(ctx.snapshot, found.acl)}
+
+
+def _row_and_array(relation: Table | View | CompositeType | VirtualTable) -> Iterator[Record]:
+    """A relation's row type, and then its array type."""
+    if isinstance(relation, VirtualTable):
+        schema, owner = SYSTEM_SCHEMAS[relation.schema], SUPERUSER
+    else:
+        schema, owner = relation.schema_id, relation.owner
+    common: Record = {**_DEFAULTS, "typnamespace": schema, "typowner": owner, "typalign": "d"}
+    yield {
+        **common,
+        **_io_functions("record"),
+        "oid": relation.type_oid,
+        "typname": relation.name,
+        "typlen": -1,
+        "typbyval": False,
+        "typtype": "c",
+        "typcategory": "C",
+        "typrelid": relation.id,
+        "typarray": relation.array_type_oid,
+        "typstorage": "x",
+    }
+    yield {**common, **_array_type(relation.array_type_oid, f"_{relation.name}", relation.type_oid)}
 
 
 def _enum_type(ctx: VirtualContext, enum: Enum) -> Iterator[Record]:
-    common: Record = {
-        "typnamespace": enum.schema_id,
-        "typowner": enum.owner,
-        "typacl": list_text(ctx.snapshot, enum.acl),
-        "typispreferred": False,
-        "typisdefined": True,
-        "typdelim": ",",
-        "typrelid": 0,
-        "typmodin": 0,
-        "typmodout": 0,
-        "typalign": "i",
-        "typnotnull": False,
-        "typbasetype": 0,
-        "typtypmod": -1,
-        "typndims": 0,
-        "typcollation": 0,
-    }
+    common: Record = {**_DEFAULTS, **_ownership(ctx, enum), "typalign": "i"}
     yield {
         **common,
+        **_io_functions("enum"),
         "oid": enum.id,
         "typname": enum.name,
         "typlen": 4,
         "typbyval": True,
         "typtype": "e",
         "typcategory": "E",
-        "typsubscript": 0,
-        "typelem": 0,
         "typarray": enum.id + 1,
-        "typinput": function_named("enum_in"),
-        "typoutput": function_named("enum_out"),
-        "typreceive": function_named("enum_recv"),
-        "typsend": function_named("enum_send"),
-        "typanalyze": 0,
         "typstorage": "p",
     }
     yield {**common, **_array_over(ctx, enum)}
@@ -178,9 +149,7 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
     below = _below(domain.type_oid)
     common: Record = {
         **below,
-        "typnamespace": domain.schema_id,
-        "typowner": domain.owner,
-        "typacl": list_text(ctx.snapshot, domain.acl),
+        **_ownership(ctx, domain),
         "typispreferred": False,
         "typsubscript": 0,
         "typelem": 0,
@@ -228,9 +197,7 @@ def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
         name = found.name if oid == found.id else found.multirange
         common: Record = {
             **_below(built_in),
-            "typnamespace": found.schema_id,
-            "typowner": found.owner,
-            "typacl": list_text(ctx.snapshot, found.acl),
+            **_ownership(ctx, found),
             "typalign": "d" if below["typalign"] == "d" else "i",
         }
         yield {**common, "oid": oid, "typname": name, "typarray": oid + 1}
@@ -239,20 +206,22 @@ def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
 
 def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str = "") -> Record:
     """The array type of a user-defined type. `oid` and `name` select another type of the same descriptor."""
+    oid = oid or element.id
+    return _array_type(oid + 1, ctx.snapshot.user_types.array_name(element.schema_id, name or element.name), oid)
+
+
+def _array_type(oid: int, name: str, element: int) -> Record:
     return {
-        "oid": (oid or element.id) + 1,
-        "typname": ctx.snapshot.user_types.array_name(element.schema_id, name or element.name),
+        **_io_functions("array"),
+        "oid": oid,
+        "typname": name,
         "typlen": -1,
         "typbyval": False,
         "typtype": "b",
         "typcategory": "A",
         "typsubscript": function_named("array_subscript_handler"),
-        "typelem": oid or element.id,
+        "typelem": element,
         "typarray": 0,
-        "typinput": function_named("array_in"),
-        "typoutput": function_named("array_out"),
-        "typreceive": function_named("array_recv"),
-        "typsend": function_named("array_send"),
         "typmodin": 0,
         "typmodout": 0,
         "typanalyze": function_named("array_typanalyze"),
@@ -264,7 +233,7 @@ def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str 
 def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
     """An enum's labels in order. If their sort values collide as float4, they are numbered consecutively instead."""
     if isinstance(enum, Enum):
-        orders = [_float4(label.order) for label in enum.labels]
+        orders = [single(label.order) for label in enum.labels]
         if len(set(orders)) < len(orders):
             orders = [float(number) for number in range(1, len(orders) + 1)]
         for label, order in zip(enum.labels, orders, strict=True):
@@ -276,18 +245,12 @@ def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
             }
 
 
-def _float4(value: float) -> float:
-    rounded: float = struct.unpack("<f", struct.pack("<f", value))[0]
-    return rounded
-
-
 @kept_rows_of("pg_type")
 def pg_type(ctx: VirtualContext) -> Iterator[Record]:
     """The types of PostgreSQL and of extensions, and the row types of the system catalogs."""
     yield from _system_types()
     for table in all_tables(ctx.snapshot.database.postgresql_version).values():
-        yield _row_type(table, array=False)
-        yield _row_type(table, array=True)
+        yield from _row_and_array(table)
     for extension in ctx.snapshot.extensions:
         for row in _extension_types(extension.name):
             yield {**row, "typnamespace": extension.schema_id, "typowner": extension.owner}
@@ -298,8 +261,7 @@ def row_types(ctx: VirtualContext) -> Iterator[Record]:
     """The row types of tables and views, each with its array type."""
     for relation in ctx.snapshot.relations():
         if isinstance(relation, (Table, View)) and relation.type_oid:
-            yield _row_type(relation, array=False)
-            yield _row_type(relation, array=True)
+            yield from _row_and_array(relation)
 
 
 @kept_rows_of("pg_type")
@@ -317,8 +279,9 @@ def user_types(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
     elif isinstance(found, Domain):
         yield from _domain_type(ctx, found)
     elif isinstance(found, CompositeType):
-        yield {**_row_type(found, array=False), "typacl": list_text(ctx.snapshot, found.acl)}
-        yield {**_row_type(found, array=True), "typname": _array_over(ctx, found)["typname"]}
+        row, array = _row_and_array(found)
+        yield {**row, "typacl": list_text(ctx.snapshot, found.acl)}
+        yield {**array, "typname": _array_over(ctx, found)["typname"]}
     else:
         yield from _range_types(ctx, found)
 
