@@ -120,7 +120,8 @@ def _version(found: dict[str, Any]) -> str:
 def nodes(found: dict[str, Any]) -> Table:
     """Return a table with one row per node. A machine's additional processes are listed below its first one."""
     table = _wide("node", "address", "release", "state", "role", "alive", "ctrl", "holds", "leads", "silent", gap=1)
-    for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
+    for node in sorted(found["nodes"], key=lambda node: (node.get("machine", node["id"]), node["id"])):
+        machine = node.get("machine", node["id"])
         table.add_row(
             f"{node['id']} {node.get('name') or ''}".rstrip() if machine == node["id"] else f"└ {node['id']}",
             node["address"],
@@ -138,11 +139,6 @@ def nodes(found: dict[str, Any]) -> Table:
 
 def _state(node: dict[str, Any]) -> str:
     return "excluded" if node.get("excluded") else "sick" if node.get("sick") else str(node["state"])
-
-
-def _order(row: tuple[int, dict[str, Any]]) -> tuple[int, int]:
-    machine, node = row
-    return machine, node["id"]
 
 
 def shards(found: dict[str, Any]) -> Table:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import select
 import sys
 from collections.abc import Iterable
-from itertools import chain, islice
+from itertools import batched, chain
 from typing import Any, Final, TextIO
 
 import psycopg
@@ -127,8 +127,7 @@ class QueryRunner:
 
     def print(self, lines: Iterable[str]) -> None:
         """Write lines to standard output, in the session's encoding."""
-        left = iter(lines)
-        while some := list(islice(left, _LINES_A_WRITE)):
+        for some in batched(lines, _LINES_A_WRITE, strict=False):
             self._write(sys.stdout, "\n".join([*some, ""]))
 
     def _write(self, stream: TextIO, text: str) -> None:

@@ -138,7 +138,5 @@ def import_files(
                 typer.echo(f"{name}: {count} rows ({columns})")
                 for note in (*source.notes, *(loss.what for loss in losses.accepted)):
                     echo_note(note)
-    except DatabaseError as error:
-        fail(error)
     except psycopg.Error as error:
         fail(DatabaseError(str(error).strip() or "the connection was lost", error.sqlstate or "08006"))

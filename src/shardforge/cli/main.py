@@ -18,7 +18,7 @@ from shardforge.cli.demo import demo
 from shardforge.cli.exports import export
 from shardforge.cli.imports import import_files
 from shardforge.cli.migrate import migrate
-from shardforge.cli.output import EXIT_SUPERSEDED, explain, fail
+from shardforge.cli.output import EXIT_SUPERSEDED, ConfigOption, fail
 from shardforge.cli.recover import recover
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.cli.salvage import salvage
@@ -45,8 +45,6 @@ app.add_typer(shard.app, name="shard")
 app.add_typer(certificates.app, name="cert")
 app.add_typer(backup.app, name="backup")
 app.add_typer(standby.app, name="standby")
-
-ConfigOption = Annotated[Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")]
 
 
 @app.command()
@@ -146,8 +144,7 @@ def _serve(settings: Config, source: Callable[[], Config]) -> bool:
     try:
         return serve(settings, partial(Node, environment=Launch(source, since).environment(sockets)))
     except SupersededError as error:
-        explain(error)
-        raise typer.Exit(EXIT_SUPERSEDED) from None
+        fail(error, EXIT_SUPERSEDED)
 
 
 app.command()(demo)
@@ -205,8 +202,7 @@ def config_show(config: ConfigOption = None) -> None:
         settings = load(config, os.environ, {})
     except ConfigError as error:
         fail(error)
-    else:
-        typer.echo(_as_toml(settings), nl=False)
+    typer.echo(_as_toml(settings), nl=False)
 
 
 def _as_toml(settings: Config) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 import typer
 from psycopg.conninfo import make_conninfo
 
-from shardforge.cli.output import explain
+from shardforge.cli.output import fail
 from shardforge.losses import LossError, Losses
 from shardforge.migration import database, findings, way_back
 from shardforge.migration.move import Move
@@ -74,8 +74,7 @@ class Steps:
         try:
             losses.check()
         except LossError as error:
-            explain(error)
-            raise typer.Exit(1) from None
+            fail(error, 1)
         if any(one.blocks for one in trial.found):
             raise typer.Exit(1)
         typer.echo("The database can be migrated.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from textwrap import indent
 from typing import Annotated, NoReturn
 
@@ -17,6 +18,7 @@ EXIT_SUPERSEDED = 78
 EX_CONFIG in sysexits.h.
 """
 
+ConfigOption = Annotated[Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")]
 Accept = Annotated[
     list[str] | None,
     typer.Option(
@@ -38,7 +40,7 @@ def echo_note(note: str, *, err: bool = False) -> None:
     typer.echo(indent(without_controls(note), "  "), err=err)
 
 
-def fail(error: DatabaseError) -> NoReturn:
+def fail(error: DatabaseError, code: int = EXIT_UNUSABLE) -> NoReturn:
     """Print an error and exit."""
     explain(error)
-    raise typer.Exit(EXIT_UNUSABLE)
+    raise typer.Exit(code)

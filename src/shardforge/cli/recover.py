@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardforge.cli.output import fail
+from shardforge.cli.output import ConfigOption, fail
 from shardforge.config import load
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
@@ -33,9 +33,7 @@ def recover(
         list[Path] | None,
         typer.Option("--from", help="Another surviving node's data directory, or a copy of it."),
     ] = None,
-    config: Annotated[
-        Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")
-    ] = None,
+    config: ConfigOption = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     accept_data_loss: Annotated[
         bool, typer.Option("--accept-data-loss", help="Continue without the rows of missing or corrupt replicas.")

@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.progress import track
 
-from shardforge.cli.output import Accept, explain, fail
+from shardforge.cli.output import Accept, fail
 from shardforge.cli.remote import Remote, local_path, with_remote
 from shardforge.config import libpq
 from shardforge.errors import StorageError
@@ -67,8 +67,7 @@ def salvage(
     try:
         losses.check()
     except LossError as error:
-        explain(error)
-        raise typer.Exit(EXIT_MISSING) from None
+        fail(error, EXIT_MISSING)
 
 
 class _Salvage:

@@ -17,6 +17,8 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 
+ShardOption = Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")]
+
 SPLIT_SECONDS = 840.0
 """Slightly longer than the controller's timeout for a split."""
 
@@ -25,7 +27,7 @@ SPLIT_SECONDS = 840.0
 @with_remote
 def split(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
+    shard: ShardOption,
     at: Annotated[
         str,
         typer.Option(
@@ -49,7 +51,7 @@ def split(
 @with_remote
 def move(
     remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
+    shard: ShardOption,
     source: Annotated[str, typer.Option("--from", help="The id or name of the node that has the replica.")],
     target: Annotated[str, typer.Option("--to", help="The id or name of the node that receives the replica.")],
 ) -> None:
@@ -77,10 +79,7 @@ def scatter(
 
 @app.command()
 @with_remote
-def merge(
-    remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
-) -> None:
+def merge(remote: Remote, shard: ShardOption) -> None:
     """Merge the next shard in key order into this shard, online."""
     answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
     typer.echo(f"shard {msgspec.msgpack.decode(answer)} was merged into shard {shard}")
@@ -88,10 +87,7 @@ def merge(
 
 @app.command()
 @with_remote
-def accept_loss(
-    remote: Remote,
-    shard: Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")],
-) -> None:
+def accept_loss(remote: Remote, shard: ShardOption) -> None:
     """Accept a quarantined shard's data loss, so that it serves requests again."""
     remote.ask("shard.accept_loss", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
     typer.echo(f"shard {shard} is serving again; check it with: shardforge cluster verify --constraints")
