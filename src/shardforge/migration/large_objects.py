@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
 from hashlib import sha256
-from itertools import count
+from itertools import batched, count
 from operator import xor
 from typing import Final, NamedTuple
 
@@ -104,7 +104,7 @@ def _update(
             sides.losses.add(KIND, f"large objects are not copied: {why}")
             return
         sides.remember(MIRRORED, f"{checksum:x}")
-    for some in _batches(changed):
+    for some in batched(changed, _AT_ONCE, strict=False):
         with writer.transaction():
             for oid in some:
                 if oid in present:
@@ -117,10 +117,6 @@ def _update(
     if changed and (_listing(writer) != wanted or _hashes(writer, copied, wanted) != copied):
         raise QueryError("the large objects differ after being copied", "55000", hint="Stop other writes to them.")
     sides.say(f"All {len(wanted)} large objects are equal, and {len(copied)} were copied.")
-
-
-def _batches(oids: Sequence[int]) -> Iterator[Sequence[int]]:
-    return (oids[first : first + _AT_ONCE] for first in range(0, len(oids), _AT_ONCE))
 
 
 def _default_grants(owner: str) -> frozenset[tuple[str, str, bool]]:
@@ -141,7 +137,7 @@ def _listing(connection: Connection) -> dict[int, _Metadata]:
 def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Metadata]) -> dict[int, int]:
     """Return a hash of each object's OID, metadata and contents."""
     found = {}
-    for some in _batches(list(oids)):
+    for some in batched(oids, _AT_ONCE, strict=False):
         for oid, digest in _digests(connection, some).items():
             owner, comment, grants = listing[oid]
             described = json.dumps([oid, owner, comment, sorted(grants)]).encode()

@@ -8,6 +8,7 @@ from typing import Final
 from shardforge.migration.findings import Definition, Finding
 from shardforge.migration.servers import Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.catalog.roles import OPTIONS_SINCE
 
 PASSWORD: Final = "password of role"
 LOGIN: Final = "login of role"
@@ -20,7 +21,6 @@ _ATTRIBUTES: Final = {
     "rolreplication": "REPLICATION",
     "rolbypassrls": "BYPASSRLS",
 }
-_OPTIONS_SINCE: Final = 16
 _PARAMETERS_SINCE: Final = 15
 _PARAMETERS: Final = """
     SELECT DISTINCT parname, coalesce(rolname, 'PUBLIC') FROM pg_parameter_acl
@@ -121,7 +121,7 @@ def _verifiers(source: Server) -> dict[str, str] | None:
 
 def _grants_query(server: Server) -> str:
     """A query for each grant's role, member, grantor, ADMIN, INHERIT and SET."""
-    options = "inherit_option, set_option" if server.version >= _OPTIONS_SINCE else "rolinherit, true"
+    options = "inherit_option, set_option" if server.version >= OPTIONS_SINCE else "rolinherit, true"
     return (
         f"SELECT pg_get_userbyid(roleid), rolname, pg_get_userbyid(grantor), admin_option, {options}"
         " FROM pg_auth_members JOIN pg_roles r ON r.oid = member"
@@ -140,6 +140,6 @@ def _memberships(server: Server) -> dict[tuple[str, str], list[bool]]:
 def _grant(source: Server, role: str, member: str, options: list[bool]) -> str:
     admin, inherits, sets = options
     grant = f"GRANT {quote_identifier(role)} TO {quote_identifier(member)}"
-    if source.version < _OPTIONS_SINCE:
+    if source.version < OPTIONS_SINCE:
         return grant + " WITH ADMIN OPTION" * admin
     return grant + f" WITH ADMIN {admin}, INHERIT {inherits}, SET {sets}".upper()

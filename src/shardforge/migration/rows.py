@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from hashlib import blake2b
-from itertools import islice
+from itertools import batched
 from typing import Final, NamedTuple
 
 import psycopg
@@ -73,14 +73,14 @@ def _lines(connection: Connection, table: Table, clauses: str = "") -> Iterator[
 
 def hashes_by_key(connection: Connection, table: Table, keys: Collection[tuple[str, ...]]) -> set[int]:
     """The hashes of the rows that have these keys."""
-    key, left, found = table.key, iter(keys), set[int]()
+    key, found = table.key, set[int]()
     assert key is not None, "the table must have a key"
     names = ", ".join(f"c{place}" for place in range(len(key.columns)))
     same = " AND ".join(
         f"t.{quote_identifier(column.name)} {key.operators[place]} u.c{place}::{column.type}"
         for place, column in enumerate(key.columns)
     )
-    while some := list(islice(left, _KEYS_AT_ONCE)):
+    for some in batched(keys, _KEYS_AT_ONCE, strict=False):
         arrays = (psycopg.sql.quote(list(values), connection) + "::text[]" for values in zip(*some, strict=True))
         found.update(map(_hash, _lines(connection, table, f"JOIN unnest({', '.join(arrays)}) u ({names}) ON {same}")))
     return found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection
+from itertools import batched
 from typing import Final
 
 from shardforge.errors import QueryError
@@ -92,8 +93,7 @@ class Sides:
     def set_sequences(self, origin: Server, goal: Server) -> int:
         """Copy the current sequence values from `origin` to `goal`, and return the number of sequences."""
         names = self._of_both(origin, goal, "S")
-        for first in range(0, len(names), _SEQUENCES_AT_ONCE):
-            some = names[first : first + _SEQUENCES_AT_ONCE]
+        for some in batched(names, _SEQUENCES_AT_ONCE, strict=False):
             reads = (f"SELECT {quote_literal(name)}, last_value, is_called FROM {name}" for name in some)
             goal.rows(
                 "SELECT setval(a::regclass, b, c) FROM unnest(%s::text[], %s::int8[], %s::bool[]) u (a, b, c)",
