@@ -77,16 +77,9 @@ async def unload(copy: CopyOut, file: IO[bytes]) -> Outcome:
     """Write the stream of a COPY TO into a file, and close the file."""
     with file:
         async for piece in copy.pieces():
-            _file_call("could not write to COPY file", _write, file, piece)
+            _file_call("could not write to COPY file", file.writelines, piece if isinstance(piece, list) else [piece])
         _file_call("could not write to COPY file", file.flush)
     return Outcome(copy.tag())
-
-
-def _write(file: IO[bytes], piece: bytes | list[bytes]) -> None:
-    if isinstance(piece, list):
-        file.writelines(piece)
-    else:
-        file.write(piece)
 
 
 def _file_call[T](failure: str, function: Callable[..., T], *args: Any) -> T:

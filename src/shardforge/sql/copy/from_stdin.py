@@ -176,7 +176,8 @@ class CopyIn:
             if self._stream.failure is not None:
                 raise self._with_line_number(self._stream.failure)
         except DatabaseError:
-            await self._check_held()
+            # A constraint violation in the rows that precede the unparsable line is reported first.
+            await self.copied.check(self._rows, self._blame)
             raise
         if len(self._held) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
             await self._flush()
@@ -264,14 +265,10 @@ class CopyIn:
                     f"wrong number of fields in header line: got {len(found)}, expected {len(expected)}",
                 )
             for number, (name, wanted) in enumerate(zip(found, expected, strict=True), 1):
-                if name is None:
-                    raise bad_format(
-                        f'column name mismatch in header line field {number}: got null value ("{self._form.null}"), '
-                        f'expected "{wanted}"'
-                    )
                 if name != wanted:
+                    got = f'null value ("{self._form.null}")' if name is None else f'"{name}"'
                     raise bad_format(
-                        f'column name mismatch in header line field {number}: got "{name}", expected "{wanted}"'
+                        f'column name mismatch in header line field {number}: got {got}, expected "{wanted}"'
                     )
         except QueryError as error:
             error.context = self._place(0, line)
@@ -285,10 +282,6 @@ class CopyIn:
             self._count += await self.copied.insert(rows, self._blame)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
         self._rows, self._held, self._skipped_places, self._held_bytes = [], [], [], 0
-
-    async def _check_held(self) -> None:
-        """Check the rows that precede an unparsable line, so that an earlier constraint violation is reported first."""
-        await self.copied.check(self._rows, self._blame)
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
         """Add the line of the row at `offset` to an error's context."""

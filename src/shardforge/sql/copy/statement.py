@@ -258,19 +258,15 @@ async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> O
         table = session.catalog.relation(name.get("schemaname"), name["relname"], session.search_path)
         if not read_only.admits(session, table):
             raise read_only.refusal("COPY FROM", session.read_only_hint)
-    copy = await _copy_in(session, node, prepared)
-    return Outcome(copy_in=_Watched(copy[0], session, copy[1].id))
-
-
-async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
-    """Return the stream that receives the rows, and their table."""
     into = await _insertion(session, node, prepared)
-    if not into.form.columns:
-        return _rows_in(session, node, prepared, into), into.table
-    from shardforge.sql.copy.columns import ColumnsIn  # loads pyarrow
+    if into.form.columns:
+        from shardforge.sql.copy.columns import ColumnsIn  # loads pyarrow
 
-    stream = _rows_in(session, node, prepared, into._replace(form=OF_COLUMNS))
-    return ColumnsIn(stream, into.context, into.table, into.columns, into.form.columns), into.table
+        rows = _rows_in(session, node, prepared, into._replace(form=OF_COLUMNS))
+        stream: CopyInStream = ColumnsIn(rows, into.context, into.table, into.columns, into.form.columns)
+    else:
+        stream = _rows_in(session, node, prepared, into)
+    return Outcome(copy_in=_Watched(stream, session, into.table.id))
 
 
 def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
