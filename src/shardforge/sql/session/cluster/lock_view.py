@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from shardforge.rpc.questions import Question
@@ -120,8 +121,8 @@ def document(instance: Instance) -> dict[str, Any]:
     rows = [_row(lock, names) for lock in _most_wanted(view.rows(*snapshots), LISTED_MAX)]
     return {
         "row_locks": view.row_count(),
-        "rows": sorted(rows, key=_granted),
-        "tables": sorted(tables, key=_granted)[:LISTED_MAX],
+        "rows": sorted(rows, key=itemgetter("granted")),
+        "tables": sorted(tables, key=itemgetter("granted"))[:LISTED_MAX],
     }
 
 
@@ -144,7 +145,3 @@ def _row(lock: RowLock, names: dict[int, str]) -> dict[str, Any]:
         "mode": LockStrength(lock.strength).name.lower().removeprefix("for_").replace("_", " "),
         "granted": lock.granted,
     }
-
-
-def _granted(lock: dict[str, Any]) -> bool:
-    return bool(lock["granted"])

@@ -6,7 +6,7 @@ A process that does not respond is omitted from the sums, and misses any reset.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 from shardforge.rpc.calls import NOTHING
@@ -94,19 +94,16 @@ class CounterSnapshot:
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._all_counters: list[Counters] = []
-        self._all_totals: list[Totals] = []
         self._relations: _Fetched[list[_Values]] = _Fetched()
         self._activity: _Fetched[TableActivity] = _Fetched()
 
+    @cached_property
     def _counters(self) -> list[Counters]:
-        if not self._all_counters:
-            self._all_counters = wait_here(_COUNTERS.ask_all(self._instance, None))
-        return self._all_counters
+        return wait_here(_COUNTERS.ask_all(self._instance, None))
 
     def _fetch_relations(self, oids: list[int] | None) -> dict[int, list[_Values]]:
         if oids is None:
-            answers = [one.relations for one in self._counters()]
+            answers = [one.relations for one in self._counters]
         else:
             answers = wait_here(_OF_RELATIONS.ask_all(self._instance, oids))
         found: dict[int, list[_Values]] = {}
@@ -119,10 +116,9 @@ class CounterSnapshot:
         renewer = self._instance.renewer
         return {} if renewer is None else wait_here(renewer.activity(numbers))
 
+    @cached_property
     def _totals(self) -> list[Totals]:
-        if not self._all_totals:
-            self._all_totals = wait_here(_TOTALS.ask_all(self._instance, None))
-        return self._all_totals
+        return wait_here(_TOTALS.ask_all(self._instance, None))
 
     def relations(self, oids: Iterable[int], others: Others) -> list[int]:
         """Return the sums for these tables or indexes, in the order of `Counts.values`."""
@@ -135,14 +131,14 @@ class CounterSnapshot:
 
     def transactions(self, database: str) -> tuple[int, int]:
         """Return the numbers of committed and of rolled back transactions."""
-        found = self._counters()
+        found = self._counters
         return sum(one.committed.get(database, 0) for one in found), sum(
             one.rolled_back.get(database, 0) for one in found
         )
 
     def sessions(self, database: int) -> SessionMetrics:
         """Return the sums for a database. For timestamps, the latest value is used."""
-        found = [one.databases[database] for one in self._totals() if database in one.databases]
+        found = [one.databases[database] for one in self._totals if database in one.databases]
         return SessionMetrics(*_sums(found, SessionMetrics()))._replace(
             last_damage_us=max((one.last_damage_us for one in found), default=0),
             reset_us=max((one.reset_us for one in found), default=0),
@@ -150,15 +146,15 @@ class CounterSnapshot:
 
     def log(self) -> LogTotals:
         """Return the totals that all replicas have written to their Raft logs."""
-        return LogTotals(*_sums((one.log for one in self._totals()), NO_LOG))
+        return LogTotals(*_sums((one.log for one in self._totals), NO_LOG))
 
     def reset_us(self, view: str) -> int:
         """Return when a cluster-wide view was last reset, or 0 if it never was."""
-        return max(one.views_reset_us.get(view, 0) for one in self._totals())
+        return max(one.views_reset_us.get(view, 0) for one in self._totals)
 
     def subscription_errors(self, subscription: int) -> int:
         """Return the number of failed attempts of a subscription's worker."""
-        return sum(one.subscription_errors.get(subscription, 0) for one in self._totals())
+        return sum(one.subscription_errors.get(subscription, 0) for one in self._totals)
 
 
 def counted_oids(relations: Iterable[Relation]) -> list[int]:

@@ -64,10 +64,11 @@ async def _build(session: SessionState, index: IndexId) -> None:
     await _step(session, lambda ddl: concurrently.complete(ddl, index))
 
 
-async def _retire(session: SessionState, index: IndexId) -> None:
+async def _retire(session: SessionState, work: Callable[[Ddl], Awaitable[bool]]) -> None:
+    """Run `work` in one transaction after another, until it reports that the index is gone."""
     gone = False
     while not gone:
-        gone = await _step(session, lambda ddl: concurrently.retire(ddl, index))
+        gone = await _step(session, work)
 
 
 async def _create_index(session: SessionState, node: Node) -> str:
@@ -91,9 +92,7 @@ async def _drop_index(session: SessionState, node: Node) -> str | None:
         if index.table.partitioning is not None:
             raise QueryError(f'cannot drop partitioned index "{index.name}" concurrently', "0A000")
     for index in found:
-        gone = False
-        while not gone:
-            gone = await _step(session, partial(_retire_unused, index=index))
+        await _retire(session, partial(_retire_unused, index=index))
     return "DROP INDEX"
 
 
@@ -125,7 +124,7 @@ async def _rebuild(session: SessionState, index: IndexId, plan: reindex.Plan) ->
     if twin is not None:
         await _build(session, twin)
         await _step(session, lambda ddl: reindex.exchange(ddl, index, twin, verbose=plan.verbose))
-        await _retire(session, twin)
+        await _retire(session, lambda ddl: concurrently.retire(ddl, twin))
 
 
 async def _detach(session: SessionState, statement: Node, text: str) -> str:

@@ -115,13 +115,6 @@ _MEASURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
 )
 
 
-def _children_last(properties: Properties) -> Iterator[tuple[str, Any]]:
-    """Yield a node's properties in PostgreSQL's order, in which the child nodes come last."""
-    yield from ((name, value) for name, value in properties.items() if name != "Plans")
-    if "Plans" in properties:
-        yield "Plans", properties["Plans"]
-
-
 def _without_filters(node: Properties) -> Properties:
     """Merge each Filter node into its child, since PostgreSQL shows a filter as a property of the filtered node."""
     below = [_without_filters(child) for child in node.get("Plans", ())]
@@ -131,8 +124,9 @@ def _without_filters(node: Properties) -> Properties:
 
 
 def _ordered(value: Any) -> Any:
+    """Put the properties of each node in PostgreSQL's order, in which the child nodes come last."""
     if isinstance(value, dict):
-        return {name: _ordered(inner) for name, inner in _children_last(value)}
+        return {name: _ordered(value[name]) for name in sorted(value, key=lambda name: name == "Plans")}
     return [_ordered(inner) for inner in value] if isinstance(value, list) else value
 
 

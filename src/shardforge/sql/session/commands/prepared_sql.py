@@ -51,13 +51,7 @@ def written_types(session: SessionState, node: Node, text: str) -> tuple[int, ..
 
 
 def _environment(session: SessionState, text: str) -> BindEnvironment:
-    return BindEnvironment(
-        catalog=session.catalog,
-        search_path=session.search_path,
-        settings=session.settings,
-        parameter_types=[],
-        text=text,
-    )
+    return BindEnvironment(session.catalog, session.search_path, session.settings, text=text)
 
 
 async def execute(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -94,16 +88,11 @@ async def deallocate(session: SessionState, node: Node, prepared: Prepared, para
     """DEALLOCATE name | ALL."""
     name = node.get("name")
     if name is None:
-        deallocate_all(session)
+        release_all(session.prepared)
         return Outcome("DEALLOCATE ALL")
     find(session, name)
     session.prepared.pop(name, None)
     return Outcome("DEALLOCATE")
-
-
-def deallocate_all(session: SessionState) -> None:
-    """Deallocate all prepared statements."""
-    release_all(session.prepared)
 
 
 # ---------------------------------------------------------------- cursors

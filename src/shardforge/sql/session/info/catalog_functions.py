@@ -12,7 +12,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import is_composite
-from shardforge.errors import QueryError, abridged
+from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.bind.environment import BindSettings
@@ -216,13 +216,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def regrole_in(self, text: str) -> int:
         """The oid of a role. Raises: 42704."""
-        if (written := written_oid(text)) is not None:
-            return written
-        name = unqualified_name(text)
-        role = self.snapshot.role_named(name)
-        if role is None:
-            raise QueryError(f'role "{abridged(name)}" does not exist', "42704")
-        return role.id
+        return self._written(oids.REGROLE, text)
 
     def regrole_out(self, oid: int) -> str:
         """The role's name."""

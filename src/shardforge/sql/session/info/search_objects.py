@@ -40,34 +40,25 @@ class SearchObjects:
         return lookup_reg_literal(self._binding(), target, text)
 
     def _shown(self, oid: int) -> str:
+        """The name of a configuration, dictionary or collation as SQL."""
         found = object_by_id(self.snapshot, oid)
         if found is None:
             return str(oid) if oid else "-"
         return object_name(self.snapshot, found, self.search_path)
 
+    regconfig_out = regdictionary_out = regcollation_out = _shown
+
     def regconfig_in(self, text: str) -> int:
         """The oid of a configuration. Raises: 42704, 3F000, 42602."""
         return self._written(oids.REGCONFIG, text)
-
-    def regconfig_out(self, oid: int) -> str:
-        """The configuration's name as SQL."""
-        return self._shown(oid)
 
     def regdictionary_in(self, text: str) -> int:
         """The oid of a dictionary. Raises: 42704, 3F000, 42602."""
         return self._written(oids.REGDICTIONARY, text)
 
-    def regdictionary_out(self, oid: int) -> str:
-        """The dictionary's name as SQL."""
-        return self._shown(oid)
-
     def regcollation_in(self, text: str) -> int:
         """The oid of a collation. Raises: 42704, 3F000, 42602."""
         return self._written(oids.REGCOLLATION, text)
-
-    def regcollation_out(self, oid: int) -> str:
-        """The collation's name as SQL."""
-        return self._shown(oid)
 
     def object_is_visible(self, oid: int) -> bool | None:
         """Whether the object's unqualified name resolves to it, or NULL if there is no such object."""

@@ -56,7 +56,7 @@ def becoming(catalog: CatalogSnapshot, name: str, wanted: Role | None, before: R
 
     `before` is the session user for ROLE, and the login role for SESSION.
     """
-    made = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": _on((wanted or before).superuser)}
+    made = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": "on" if (wanted or before).superuser else "off"}
     if wanted is None:
         return made
     if not wanted.id:
@@ -66,7 +66,3 @@ def becoming(catalog: CatalogSnapshot, name: str, wanted: Role | None, before: R
     if name == ROLE and not may_become(catalog, before, wanted):
         raise QueryError(f'permission denied to set role "{wanted.name}"', "42501")
     return made | {name: wanted.name, OIDS[name]: str(wanted.id)}
-
-
-def _on(value: bool) -> str:
-    return "on" if value else "off"
