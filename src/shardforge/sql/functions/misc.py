@@ -63,15 +63,8 @@ def _numeric_size(value: Decimal) -> int:
     """Return a numeric's size: two bytes, plus two per base-10000 digit without leading and trailing zeros."""
     if not value.is_finite() or not value:
         return 2
-    digits, exponent = value.as_tuple().digits, int(value.as_tuple().exponent)
-    number = "".join(map(str, digits)) + "0" * (exponent % 4)
-    number = "0" * (-len(number) % 4) + number
-    groups = [number[at : at + 4] for at in range(0, len(number), 4)]
-    while groups and groups[-1] == "0000":
-        groups.pop()
-    while groups and groups[0] == "0000":
-        groups.pop(0)
-    return 2 + 2 * len(groups)
+    first, last = value.adjusted() // 4, int(value.normalize(EXACT).as_tuple().exponent) // 4
+    return 2 + 2 * (first - last + 1)
 
 
 implements("pg_num_nulls")(lambda *args: sum(arg is None for arg in args))

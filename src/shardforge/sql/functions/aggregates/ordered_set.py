@@ -15,7 +15,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.functions.aggregates.plain import by_source
+from shardforge.sql.functions.datetime.intervals import interval_mi, interval_mul, interval_pl
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import Order, comparable
 from shardforge.sql.types.registry import is_array
@@ -56,8 +56,7 @@ def _between_floats(low: float, high: float, proportion: float) -> float:
 
 
 def _between_intervals(low: Any, high: Any, proportion: float) -> Any:
-    add, subtract, multiply = (by_source(f"interval_{name}") for name in ("pl", "mi", "mul"))
-    return add(low, multiply(subtract(high, low), proportion))
+    return interval_pl(low, interval_mul(interval_mi(high, low), proportion))
 
 
 def _percentile(between: Between | None, direct_type: int) -> OrderedSet:

@@ -11,7 +11,6 @@ Source: PostgreSQL 15, src/backend/utils/adt/{numeric,float,int8,orderedsetaggs,
 
 from __future__ import annotations
 
-import math
 import operator
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -20,7 +19,7 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import each
@@ -28,14 +27,15 @@ from shardforge.sql.functions import bits
 from shardforge.sql.functions.aggregates.moments import REGRESSIONS, Moments, Regression
 from shardforge.sql.functions.comparison import nan_larger, nan_smaller, record_larger, record_smaller
 from shardforge.sql.functions.contrib.vector import vector_function
+from shardforge.sql.functions.datetime.intervals import interval_div, interval_pl
 from shardforge.sql.functions.numbers import money
+from shardforge.sql.functions.numbers.float_math import float4pl
 from shardforge.sql.functions.numbers.integers import out_of_range
 from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div
 from shardforge.sql.functions.numbers.numeric_math import variance
 from shardforge.sql.functions.registry import load
 from shardforge.sql.types import float_arithmetic, oids
 from shardforge.sql.types.collation.values import Order, comparable, key_type, value_key
-from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
 from shardforge.sql.types.values import Array
@@ -131,9 +131,9 @@ def _sum(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
     if oid == oids.FLOAT8:
         return _folded(float_arithmetic.add)
     if oid == oids.FLOAT4:
-        return _folded(lambda a, b: _finite_single(float_arithmetic.add(a, b)))
+        return _folded(float4pl)
     if oid == oids.INTERVAL:
-        return _folded(_interval_add())
+        return _folded(interval_pl)
     if oid == oids.MONEY:
         return _folded(money.add)
     return None
@@ -147,29 +147,6 @@ def _folded(combine: Callable[[Any, Any], Any]) -> AggregateImplementation:
         return reduce(combine, values) if state is None else reduce(combine, values, state)
 
     return AggregateImplementation(_nothing, step, _same, folds=True, many=many)
-
-
-def _finite_single(value: float) -> float:
-    result = single(value)
-    if math.isinf(result) and not math.isinf(value):
-        raise float_arithmetic.overflow()
-    return result
-
-
-def _interval_add() -> Callable[[Any, Any], Any]:
-    return by_source("interval_pl")
-
-
-def by_source(source: str) -> Callable[..., Any]:
-    """Return the function registered under a prosrc. Used to build aggregates for other modules' types."""
-    from shardforge.sql import pgdata
-    from shardforge.sql.functions.registry import implementation
-
-    proc = next(row for row in pgdata.procs_named(source))
-    found = implementation(proc)
-    if found is None:
-        raise unsupported(f"function {source}")
-    return found.call
 
 
 @implements_aggregate("avg")
@@ -197,14 +174,13 @@ def _avg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
     if oid in (oids.FLOAT4, oids.FLOAT8):
         return AggregateImplementation(Moments, Moments.step, Moments.mean)
     if oid == oids.INTERVAL:
-        add, divide = _interval_add(), by_source("interval_div")
         return AggregateImplementation(
             lambda: (0, None),
             lambda state, value: (
                 state[0] + 1,
-                value if state[1] is None else add(state[1], value),
+                value if state[1] is None else interval_pl(state[1], value),
             ),
-            lambda state: divide(state[1], float(state[0])) if state[0] else None,
+            lambda state: interval_div(state[1], float(state[0])) if state[0] else None,
         )
     return None
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates.moments import REGRESSIONS, Moments, Regression
-from shardforge.sql.functions.numbers.integers import out_of_range
+from shardforge.sql.functions.numbers.integers import INT8_MAX, INT8_MIN, range_check
 from shardforge.sql.functions.numbers.numeric import numeric_div
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import float_arithmetic
@@ -45,10 +45,7 @@ def _written(state: Moments | Regression) -> Array:
 # ---------------------------------------------------------------- integers
 
 
-def _bigint(value: int) -> int:
-    if not -(2**63) <= value < 2**63:
-        raise out_of_range("bigint")
-    return value
+_bigint = range_check(INT8_MIN, INT8_MAX, "bigint")
 
 
 implements("int8inc_any", "int8inc_float8_float8")(lambda count, *_values: _bigint(count + 1))

@@ -7,6 +7,7 @@ containment and overlap they match nothing. Source: PostgreSQL 15, sections 9.19
 from __future__ import annotations
 
 import operator
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -255,15 +256,7 @@ def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callabl
             raise QueryError("thresholds must be one-dimensional array", "2202E")
         if None in thresholds.elements:
             raise QueryError("thresholds array must not contain NULLs", "22004")
-        target = key(value)
-        low, high = 0, len(thresholds.elements)
-        while low < high:
-            middle = (low + high) // 2
-            if target < key(thresholds.elements[middle]):
-                high = middle
-            else:
-                low = middle + 1
-        return low
+        return bisect_right(thresholds.elements, key(value), key=key)
 
     return call
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -13,6 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen, repeated
 from shardforge.scheduler.yielding import each
+from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
@@ -21,7 +22,7 @@ from shardforge.sql.types.json.codecs import quote
 from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, list_of, object_of
 from shardforge.sql.types.record import composite_fields
-from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
+from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Array, Record
 
@@ -191,10 +192,7 @@ def to_matrix(value: Hstore) -> Array:
     return Array((text for pair in each(value) for text in pair), (len(value), 2), (1, 1)) if value else Array(())
 
 
-@implements("hstore_each")
-def pair_rows(value: Hstore) -> Iterator[tuple[str, str | None]]:
-    """The pairs as rows."""
-    return iter(value)
+implements("hstore_each")(iter)
 
 
 def _loose(item: str | None) -> Any:
@@ -240,15 +238,6 @@ implements("hstore_eq")(operator.eq)
 implements("hstore_ne")(operator.ne)
 
 
-def _ordered(compare: Callable[[Any, Any], Any]) -> Callable[[Hstore, Hstore], Any]:
-    def compared(value: Hstore, other: Hstore) -> Any:
-        key = sort_key(oids.HSTORE)
-        assert key is not None, "hstore has a sort key"
-        return compare(key(value), key(other))
-
-    return compared
-
-
-for _name in ("lt", "le", "gt", "ge"):
-    implements(f"hstore_{_name}")(_ordered(getattr(operator, _name)))
-implements("hstore_cmp")(_ordered(lambda one, other: (one > other) - (one < other)))
+for _name, _compare in ordered():
+    if _name not in ("eq", "ne"):
+        implements(f"hstore_{_name}", typed=True)(by_sort_key(_compare))

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
+from shardforge.sql.functions.comparison import ordered
 from shardforge.sql.functions.regex.engines import matcher
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.contrib.ltree import holds, only_ascii, parse_path, query_pattern, text_query
@@ -23,9 +23,8 @@ def _dotted(path: str) -> str:
     return f"{path}." if path else ""
 
 
-for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
-    implements(f"ltree_{_name}")(getattr(operator, _name))
-implements("ltree_cmp")(lambda one, other: (one > other) - (one < other))
+for _name, _compare in ordered():
+    implements(f"ltree_{_name}")(_compare)
 
 
 @implements("ltree_isparent")
@@ -34,7 +33,9 @@ def is_parent(path: str, other: str) -> bool:
     return _dotted(other).startswith(_dotted(path))
 
 
-implements("ltree_risparent")(lambda path, other: is_parent(other, path))
+@implements("ltree_risparent")
+def _is_below(path: str, other: str) -> bool:
+    return is_parent(other, path)
 
 
 def _joined(path: str, other: str) -> str:
@@ -137,10 +138,6 @@ def _first(test: Callable[[str, Any], bool]) -> Callable[[Array, Any], str | Non
         (path for path in paths.elements if path is not None and test(path, other)),
         None,
     )
-
-
-def _is_below(path: str, other: str) -> bool:
-    return is_parent(other, path)
 
 
 _with_arrays("ltq_regex", "ltq_rregex", _matches)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from shardforge.sql.functions.comparison import COMPARISONS, three_way
+from shardforge.sql.functions.comparison import larger, ordered, smaller
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
@@ -27,24 +27,14 @@ from shardforge.sql.types.datetime.calendar import (
 from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.values import TimeTz
 
-_OPERATORS: dict[str, Callable[[Any, Any], Any]] = {**COMPARISONS, "cmp": three_way}
-
-for _name, _operator in _OPERATORS.items():
+for _name, _operator in ordered():
     for _type in ("date", "time", "timestamp"):
         implements(f"{_type}_{_name}")(_operator)
     implements(f"timetz_{_name}")(lambda a, b, compare=_operator: compare(timetz_sort_key(a), timetz_sort_key(b)))
 
 
-@implements("date_larger", "time_larger", "timestamp_larger")
-def larger(a: int, b: int) -> int:
-    """The later of two values."""
-    return max(b, a)
-
-
-@implements("date_smaller", "time_smaller", "timestamp_smaller")
-def smaller(a: int, b: int) -> int:
-    """The earlier of two values."""
-    return min(b, a)
+implements("date_larger", "time_larger", "timestamp_larger")(larger)
+implements("date_smaller", "time_smaller", "timestamp_smaller")(smaller)
 
 
 @implements("timetz_larger")
@@ -101,14 +91,8 @@ def _across(
 
 
 for (_left, _right), (_convert_left, _convert_right) in _CONVERSIONS.items():
-    for _name, _operator in _OPERATORS.items():
+    for _name, _operator in ordered():
         implements(f"{_left}_{_name}_{_right}", context=True)(_across(_operator, _convert_left, _convert_right))
-
-
-@implements("overlaps_time", "overlaps_timestamp")
-def overlaps(start1: int | None, end1: int | None, start2: int | None, end2: int | None) -> bool | None:
-    """Whether two periods overlap. The result can be non-NULL even if an endpoint is NULL."""
-    return _overlaps(start1, end1, start2, end2)
 
 
 @implements("overlaps_timetz")
@@ -117,7 +101,7 @@ def overlaps_timetz(
 ) -> bool | None:
     """Whether two timetz periods overlap."""
     keys = (None if v is None else timetz_sort_key(v) for v in (start1, end1, start2, end2))
-    return _overlaps(*keys)
+    return overlaps(*keys)
 
 
 def _period(start: Any, end: Any) -> tuple[Any, Any]:
@@ -128,7 +112,9 @@ def _period(start: Any, end: Any) -> tuple[Any, Any]:
     return start, end
 
 
-def _overlaps(start1: Any, end1: Any, start2: Any, end2: Any) -> bool | None:
+@implements("overlaps_time", "overlaps_timestamp")
+def overlaps(start1: Any, end1: Any, start2: Any, end2: Any) -> bool | None:
+    """Whether two periods overlap. The result can be non-NULL even if an endpoint is NULL."""
     start1, end1 = _period(start1, end1)
     start2, end2 = _period(start2, end2)
     if start1 is None or start2 is None:

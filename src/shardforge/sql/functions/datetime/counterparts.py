@@ -14,11 +14,9 @@ from typing import Final
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.datetime.compare import date_in_zone, moment_of_date, moment_of_local
+from shardforge.sql.functions.datetime.zone import timestamp_date
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import (
-    DATE_INFINITY,
-    DATE_MINUS_INFINITY,
-    TIMESTAMP_INFINITY,
     USECS_PER_DAY,
     USECS_PER_SECOND,
     is_timestamp_infinite,
@@ -65,7 +63,7 @@ def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tupl
         locals_ = tuple(time for time in times if moment_of_local(ctx, time) == value)
     if target == oids.TIMESTAMP:
         return locals_
-    days = (_day(time) for time in locals_)
+    days = (timestamp_date(time) for time in locals_)
     return tuple(dict.fromkeys(day for day in days if as_later(target, source)(ctx, day) == value))
 
 
@@ -76,10 +74,4 @@ def limit(ctx: EvalContext, source: int, target: int, value: int, *, low: bool) 
     """
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         value += min(_offsets(ctx, value)) if low else max(_offsets(ctx, value))
-    return value if target == oids.TIMESTAMP else _day(value)
-
-
-def _day(time: int) -> int:
-    if is_timestamp_infinite(time):
-        return DATE_INFINITY if time == TIMESTAMP_INFINITY else DATE_MINUS_INFINITY
-    return time // USECS_PER_DAY
+    return value if target == oids.TIMESTAMP else timestamp_date(value)

@@ -115,17 +115,12 @@ def _local_field(name: str, field: str, local: int, type_name: str, numeric: boo
     return Decimal(found) if numeric else float(found)
 
 
-def _day_micros(fields: Fields) -> int:
-    seconds = (fields.hour * 60 + fields.minute) * 60 + fields.second
-    return seconds * USECS_PER_SECOND + fields.micros
-
-
 def _julian(fields: Fields, numeric: bool) -> Number:
     day = julian_of(fields.year, fields.month, fields.day)
-    micros = _day_micros(fields)
-    if numeric:
-        return numeric_add(Decimal(day), numeric_div(Decimal(micros), Decimal(USECS_PER_DAY)))
     seconds = (fields.hour * 60 + fields.minute) * 60 + fields.second
+    if numeric:
+        micros = seconds * USECS_PER_SECOND + fields.micros
+        return numeric_add(Decimal(day), numeric_div(Decimal(micros), Decimal(USECS_PER_DAY)))
     return day + (seconds + fields.micros / 1e6) / 86400.0
 
 

@@ -9,21 +9,21 @@ from collections.abc import Callable
 from typing import Any
 
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.datetime.arithmetic import add_in_zone, time_pl_interval, timestamp_pl_interval, zone_of
+from shardforge.sql.functions.datetime.arithmetic import (
+    time_pl_interval,
+    timestamp_pl_interval,
+    timestamptz_pl_interval,
+)
 from shardforge.sql.functions.datetime.compare import overlaps
 from shardforge.sql.functions.registry import implements
 
 Add = Callable[[EvalContext, Any, Any], Any]
 
 
-def _zoned(ctx: EvalContext, value: Any, span: Any) -> Any:
-    return add_in_zone(zone_of(ctx), value, span)
-
-
 _ADD: dict[str, Add] = {
     "time without time zone": lambda _ctx, value, span: time_pl_interval(value, span),
     "timestamp without time zone": lambda _ctx, value, span: timestamp_pl_interval(value, span),
-    "timestamp with time zone": _zoned,
+    "timestamp with time zone": timestamptz_pl_interval,
 }
 
 

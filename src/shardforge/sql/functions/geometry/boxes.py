@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts
+from shardforge.sql.functions.comparison import nan_larger, nan_smaller
 from shardforge.sql.functions.geometry.lines import or_none
 from shardforge.sql.functions.geometry.primitives import (
     box_within,
@@ -24,7 +25,6 @@ from shardforge.sql.functions.geometry.primitives import (
     is_zero,
     less,
     less_equal,
-    lower,
     meets_box,
     middle,
     moved,
@@ -37,7 +37,6 @@ from shardforge.sql.functions.geometry.primitives import (
     sides,
     turned,
     turned_back,
-    upper,
 )
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
@@ -101,8 +100,8 @@ def box_intersect(a: Box, b: Box) -> Box | None:
     if not overlap(a, b):
         return None
     return (
-        (lower(a[0][0], b[0][0]), lower(a[0][1], b[0][1])),
-        (upper(a[1][0], b[1][0]), upper(a[1][1], b[1][1])),
+        (nan_smaller(a[0][0], b[0][0]), nan_smaller(a[0][1], b[0][1])),
+        (nan_larger(a[1][0], b[1][0]), nan_larger(a[1][1], b[1][1])),
     )
 
 
@@ -110,8 +109,8 @@ def box_intersect(a: Box, b: Box) -> Box | None:
 def bound_box(a: Box, b: Box) -> Box:
     """The smallest box that contains both."""
     return (
-        (upper(a[0][0], b[0][0]), upper(a[0][1], b[0][1])),
-        (lower(a[1][0], b[1][0]), lower(a[1][1], b[1][1])),
+        (nan_larger(a[0][0], b[0][0]), nan_larger(a[0][1], b[0][1])),
+        (nan_smaller(a[1][0], b[1][0]), nan_smaller(a[1][1], b[1][1])),
     )
 
 

@@ -5,7 +5,6 @@ Source: PostgreSQL 15, section 9.11, and src/backend/utils/adt/geo_ops.c.
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Iterator
 from functools import reduce
 from itertools import chain, pairwise
@@ -13,12 +12,12 @@ from itertools import chain, pairwise
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen, in_a_row
 from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.functions.comparison import COMPARISONS, nan_smaller
 from shardforge.sql.functions.geometry.primitives import (
     bounds,
     box_within,
     crossing,
     distance,
-    lower,
     middle,
     moved,
     moved_back,
@@ -46,14 +45,8 @@ def _edges(points: Points, *, closed: bool = True) -> Iterator[Segment]:
 
 # ---------------------------------------------------------------- path
 
-for _suffix, _compare in (
-    ("lt", operator.lt),
-    ("le", operator.le),
-    ("eq", operator.eq),
-    ("ge", operator.ge),
-    ("gt", operator.gt),
-):
-    implements(f"path_n_{_suffix}")(lambda a, b, compare=_compare: compare(len(a[1]), len(b[1])))
+for _suffix in ("lt", "le", "eq", "ge", "gt"):
+    implements(f"path_n_{_suffix}")(lambda a, b, compare=COMPARISONS[_suffix]: compare(len(a[1]), len(b[1])))
 implements("path_npoints")(lambda path: len(path[1]))
 implements("path_isclosed")(lambda path: path[0])
 implements("path_isopen")(lambda path: not path[0])
@@ -93,7 +86,7 @@ def path_inter(one: Path, other: Path) -> bool:
 def _least(distances: Iterator[float]) -> float | None:
     """Return the minimum distance, or None if there are no distances."""
     first = next(distances, None)
-    return None if first is None else reduce(lambda best, other: lower(other, best), distances, first)
+    return None if first is None else reduce(lambda best, other: nan_smaller(other, best), distances, first)
 
 
 @implements("path_distance")

@@ -12,7 +12,7 @@ from functools import reduce
 from typing import Final
 
 from shardforge.scheduler.yielding import parts
-from shardforge.sql.functions.comparison import nan_gt, nan_lt
+from shardforge.sql.functions.comparison import nan_larger, nan_lt, nan_smaller
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, overflow, subtract, underflow
 from shardforge.sql.types.geometry import (
     EPSILON,
@@ -56,16 +56,6 @@ def greater(a: float, b: float) -> bool:
 def greater_equal(a: float, b: float) -> bool:
     """a >= b."""
     return a + EPSILON >= b
-
-
-def lower(a: float, b: float) -> float:
-    """The lesser number; NaN is the largest."""
-    return a if nan_lt(a, b) else b
-
-
-def upper(a: float, b: float) -> float:
-    """The greater number; NaN is the largest."""
-    return a if nan_gt(a, b) else b
 
 
 # ---------------------------------------------------------------- points
@@ -235,8 +225,8 @@ def bounds(points: Sequence[Point]) -> Box:
     low_x, low_y = high_x, high_y = points[0]
     for part in parts(points):
         for x, y in part:
-            low_x, high_x = lower(x, low_x), upper(x, high_x)
-            low_y, high_y = lower(y, low_y), upper(y, high_y)
+            low_x, high_x = nan_smaller(x, low_x), nan_larger(x, high_x)
+            low_y, high_y = nan_smaller(y, low_y), nan_larger(y, high_y)
     return (high_x, high_y), (low_x, low_y)
 
 

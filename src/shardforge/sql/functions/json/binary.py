@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -313,19 +313,10 @@ def _to_integer(bits: int, type_text: str) -> Callable[[Jsonb], int]:
     limit = 2 ** (bits - 1)
 
     def call(value: Jsonb) -> int:
-        number = _number(value, type_text)
-        sign, digits, exponent = number.as_tuple()
-        assert isinstance(exponent, int), "jsonb has no NaN"
-        whole = int("".join(map(str, digits)) or "0")
-        if exponent < 0:
-            unit = 10**-exponent
-            whole = (whole + unit // 2) // unit
-        elif exponent:
-            whole *= 10**exponent
-        found = -whole if sign else whole
+        found = _number(value, type_text).to_integral_value(ROUND_HALF_UP)
         if not -limit <= found < limit:
             raise QueryError(f"{type_text} out of range", "22003")
-        return found
+        return int(found)
 
     return call
 

@@ -289,12 +289,6 @@ def assign_subscript(
     if value is None:
         empty: JsonTree = [] if in_array else {}
         return Jsonb(setter.apply(empty, 0))
-    if is_scalar(value.value):
-        raise QueryError(
-            "cannot replace existing key",
-            "22023",
-            detail="The path assumes key is a composite object, but it is a scalar value.",
-        )
     return Jsonb(setter.apply(value.value, 0))
 
 

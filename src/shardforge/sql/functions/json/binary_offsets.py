@@ -12,6 +12,7 @@ from decimal import Decimal
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.trees import JsonTree
+from shardforge.sql.types.numeric import EXACT
 
 
 def place_of(target: JsonTree, root: JsonTree) -> int:
@@ -48,20 +49,10 @@ def _size(text: str) -> int:
 
 def _numeric_size(number: Decimal) -> int:
     """The size of a number: a header, and two bytes for every four digits on either side of the point."""
-    _, digits, exponent = number.as_tuple()
+    if not number:
+        return 6
+    exponent = number.as_tuple().exponent
     assert isinstance(exponent, int), "jsonb has no NaN"
-    text = "".join(map(str, digits))
-    whole, fraction = (
-        (text + "0" * exponent, "") if exponent >= 0 else (text[:exponent], text[exponent:].zfill(-exponent))
-    )
-    whole = whole.zfill(len(whole) + -len(whole) % 4)
-    fraction += "0" * (-len(fraction) % 4)
-    groups = [(whole + fraction)[i : i + 4] for i in range(0, len(whole + fraction), 4)]
-    weight = len(whole) // 4 - 1
-    while groups and groups[0] == "0000":
-        groups.pop(0)
-        weight -= 1
-    while groups and groups[-1] == "0000":
-        groups.pop()
+    weight, last = number.adjusted() // 4, int(number.normalize(EXACT).as_tuple().exponent) // 4
     short = -64 <= weight <= 63 and -exponent <= 63
-    return (6 if short or not groups else 8) + 2 * len(groups)
+    return (6 if short else 8) + 2 * (weight - last + 1)

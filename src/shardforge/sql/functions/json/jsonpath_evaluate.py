@@ -438,18 +438,8 @@ class Evaluator:
             return None if inner is None else not inner
         if kind == "is unknown":
             return self.truth(node.parts[0]) is None
-        if kind == "exists":
-            return self.exists(node.parts[0])
         try:
-            return self.compare(node)
-        except QueryError as error:
-            if not error.sqlstate.startswith(SUPPRESSIBLE):
-                raise
-            return None
-
-    def exists(self, node: PathNode) -> Truth:
-        try:
-            return self.any_item(node)
+            return self.any_item(node.parts[0]) if kind == "exists" else self.compare(node)
         except QueryError as error:
             if not error.sqlstate.startswith(SUPPRESSIBLE):
                 raise

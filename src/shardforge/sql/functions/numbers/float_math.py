@@ -11,6 +11,7 @@ from __future__ import annotations
 import ctypes
 import math
 import operator
+import sys
 from collections.abc import Callable
 from decimal import Decimal
 from functools import cache
@@ -50,7 +51,7 @@ def _single_result(function: Callable[[float, float], float]) -> Callable[[float
     return lambda a, b: dtof(function(a, b))
 
 
-implements("float4pl")(_single_result(add))
+float4pl = implements("float4pl")(_single_result(add))
 implements("float4mi")(_single_result(subtract))
 implements("float4mul")(_single_result(multiply))
 implements("float4div")(_single_result(divide))
@@ -115,10 +116,7 @@ def dsqrt(value: float) -> float:
     return math.sqrt(value)
 
 
-@implements("dcbrt")
-def dcbrt(value: float) -> float:
-    """Cube root."""
-    return math.cbrt(value)
+implements("dcbrt")(math.cbrt)
 
 
 @implements("dpow")
@@ -181,15 +179,7 @@ implements("dlog10")(_logarithm(math.log10))
 
 def _on_finite(function: Callable[[float], float]) -> Callable[[float], float]:
     """Wrap a function so that NaN is returned unchanged and infinity raises a domain error."""
-
-    def compute(value: float) -> float:
-        if math.isnan(value):
-            return value
-        if math.isinf(value):
-            raise out_of_domain()
-        return function(value)
-
-    return compute
+    return _within(function, -sys.float_info.max, sys.float_info.max)
 
 
 def _within(function: Callable[[float], float], low: float, high: float) -> Callable[[float], float]:

@@ -89,15 +89,22 @@ def int8mul(a: int, b: int) -> int:
 # ---------------------------------------------------------------- other operators, generated for each width
 
 
+def range_check(low: int, high: int, name: str) -> Callable[[int], int]:
+    """Return a function that passes on a value in [low, high], and raises 22003 for any other."""
+
+    def convert(value: int) -> int:
+        if low <= value <= high:
+            return value
+        raise out_of_range(name)
+
+    return convert
+
+
 def _register_width(prefix: str, low: int, high: int, name: str) -> None:
     """Register the arithmetic of one integer type under its pg_proc names."""
     bits = high.bit_length() + 1
     wrap = 1 << bits
-
-    def within(value: int) -> int:
-        if low <= value <= high:
-            return value
-        raise out_of_range(name)
+    within = range_check(low, high, name)
 
     def wrapped(value: int) -> int:
         value %= wrap
@@ -162,18 +169,9 @@ def int8dec(a: int) -> int:
 # ---------------------------------------------------------------- conversions
 
 
-def _narrow(low: int, high: int, name: str) -> Callable[[int], int]:
-    def convert(value: int) -> int:
-        if low <= value <= high:
-            return value
-        raise out_of_range(name)
-
-    return convert
-
-
-implements("i4toi2", "int82")(_narrow(INT2_MIN, INT2_MAX, "smallint"))
-implements("int84")(_narrow(INT4_MIN, INT4_MAX, "integer"))
-implements("i8tooid")(_narrow(0, 2**32 - 1, "OID"))
+implements("i4toi2", "int82")(range_check(INT2_MIN, INT2_MAX, "smallint"))
+implements("int84")(range_check(INT4_MIN, INT4_MAX, "integer"))
+implements("i8tooid")(range_check(0, 2**32 - 1, "OID"))
 implements("xid8toxid", "wrap_to_oid")(lambda value: value % 2**32)
 implements("wrap_to_int4")(lambda value: value - 2**32 if value >= 2**31 else value)
 implements("i2toi4", "int28", "int48", "oidtoi8")(int)

@@ -5,21 +5,20 @@ Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c.
 
 from __future__ import annotations
 
-import operator
 from decimal import ROUND_HALF_UP, Decimal
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql import pgdata
+from shardforge.sql.functions.comparison import ordered
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.positions import snapshot_parts
 from shardforge.sql.types.values import Record
 
-for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
-    implements(f"pg_lsn_{_name}")(getattr(operator, _name))
-implements("pg_lsn_cmp")(lambda one, other: (one > other) - (one < other))
+for _name, _compare in ordered():
+    implements(f"pg_lsn_{_name}")(_compare)
 implements("pg_lsn_larger")(max)
 implements("pg_lsn_smaller")(min)
 implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - other))
