@@ -44,14 +44,9 @@ def build_nested(arrays: Sequence[Array | None]) -> Array:
     first = full[0]
     if len(full) != len(arrays) or any(a.dims != first.dims or a.lower != first.lower for a in full):
         raise subscript_error(_MISMATCH)
-    return _stack(full)
-
-
-def _stack(arrays: Sequence[Array]) -> Array:
-    first = arrays[0]
     if len(first.dims) >= MAX_DIMENSIONS:
         raise too_many_dimensions(len(first.dims) + 1)
-    return Array(chain.from_iterable(a.elements for a in each(arrays)), (len(arrays), *first.dims), (1, *first.lower))
+    return Array(chain.from_iterable(a.elements for a in each(full)), (len(full), *first.dims), (1, *first.lower))
 
 
 # Subscripts -----------------------------------------------------------------------------------------
@@ -359,14 +354,8 @@ def unnest(array: Array) -> Iterator[Any]:
     return iter(array.elements)
 
 
-@implements("generate_subscripts_nodir")
-def generate_subscripts(array: Array, dimension: int) -> Iterator[int]:
-    """The subscripts of a dimension."""
-    return generate_subscripts_either_way(array, dimension, False)
-
-
-@implements("generate_subscripts")
-def generate_subscripts_either_way(array: Array, dimension: int, backward: bool) -> Iterator[int]:
+@implements("generate_subscripts", "generate_subscripts_nodir")
+def generate_subscripts(array: Array, dimension: int, backward: bool = False) -> Iterator[int]:
     """Return the subscripts of a dimension, optionally in reverse order."""
     if not 0 < dimension <= len(array.dims):
         return iter(())

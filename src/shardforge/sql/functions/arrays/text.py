@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
-from typing import Any
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
@@ -18,32 +17,17 @@ from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array
 
 
-def _join(element: int, ctx: EvalContext, array: Array, separator: str, null: str | None) -> str:
-    write = types.output_function(element, ctx.settings)
-    items = (item for item in each(array.elements) if item is not None or null is not None)
-    return sliced.enclosed("", frozen(null or "" if item is None else write(item) for item in items), separator, "")
-
-
-@implements("array_to_text", context=True, typed=True)
-def array_to_string(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
-    """Join the elements' text with a separator, skipping NULLs."""
+@implements("array_to_text", "array_to_text_null", context=True, typed=True)
+def array_to_string(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str | None]:
+    """Join the elements' text with a separator. NULLs are written as `null` if it is given, and otherwise skipped."""
     element = types.type_by_oid(arg_types[0]).element
 
-    def call(ctx: EvalContext, array: Array, separator: str) -> str:
-        return _join(element, ctx, array, separator, None)
-
-    return call
-
-
-@implements("array_to_text_null", context=True, typed=True)
-def array_to_string_null(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Any]:
-    """Join the elements' text with a separator, writing `null` for NULLs."""
-    element = types.type_by_oid(arg_types[0]).element
-
-    def call(ctx: EvalContext, array: Array | None, separator: str | None, null: str | None) -> str | None:
+    def call(ctx: EvalContext, array: Array | None, separator: str | None, null: str | None = None) -> str | None:
         if array is None or separator is None:
             return None
-        return _join(element, ctx, array, separator, null)
+        write = types.output_function(element, ctx.settings)
+        items = (item for item in each(array.elements) if item is not None or null is not None)
+        return sliced.enclosed("", frozen(null or "" if item is None else write(item) for item in items), separator, "")
 
     return call
 
@@ -61,25 +45,13 @@ def _split(text: str, separator: str | None, null: str | None) -> Iterable[str |
     return found if null is None else (None if field == null else field for field in found)
 
 
-@implements("text_to_array")
-def string_to_array(text: str | None, separator: str | None) -> Array | None:
-    """Split text at each separator. A NULL separator splits it into characters."""
-    return string_to_array_null(text, separator, None)
-
-
-@implements("text_to_array_null")
-def string_to_array_null(text: str | None, separator: str | None, null: str | None) -> Array | None:
-    """Split text at each separator. Fields equal to `null` become NULL."""
+@implements("text_to_array", "text_to_array_null")
+def string_to_array(text: str | None, separator: str | None, null: str | None = None) -> Array | None:
+    """Split text at each separator, or into characters if it is NULL. Fields equal to `null` become NULL."""
     return None if text is None else Array(_split(text, separator, null))
 
 
-@implements("text_to_table")
-def string_to_table(text: str | None, separator: str | None) -> Sequence[str | None]:
-    """Split text into rows at each separator."""
-    return string_to_table_null(text, separator, None)
-
-
-@implements("text_to_table_null")
-def string_to_table_null(text: str | None, separator: str | None, null: str | None) -> Sequence[str | None]:
+@implements("text_to_table", "text_to_table_null")
+def string_to_table(text: str | None, separator: str | None, null: str | None = None) -> Sequence[str | None]:
     """Split text into rows at each separator. Fields equal to `null` become NULL."""
     return frozen(_split(text or "", separator, null))

@@ -40,7 +40,7 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
 @implements("levenshtein_less_equal")
 def levenshtein_less_equal(source: str, target: str, most: int) -> int:
     """Return the edit distance if it is at most `most`, and otherwise some larger number."""
-    return _limited(levenshtein(source, target), most)
+    return levenshtein_less_equal_with_costs(source, target, 1, 1, 1, most)
 
 
 @implements("levenshtein_less_equal_with_costs")
@@ -48,10 +48,7 @@ def levenshtein_less_equal_with_costs(
     source: str, target: str, insert: int, delete: int, change: int, most: int
 ) -> int:
     """The edit distance up to `most`, with the given cost for each kind of edit."""
-    return _limited(levenshtein(source, target, insert, delete, change), most)
-
-
-def _limited(found: int, most: int) -> int:
+    found = levenshtein(source, target, insert, delete, change)
     return found if most < 0 or found <= most else most + 1
 
 

@@ -70,7 +70,7 @@ implements("intarray_push_elem")(lambda array, number: Array(in_a_row(_items(arr
 implements("intarray_push_array")(lambda one, other: Array(in_a_row(_items(one), _items(other))))
 
 
-@implements("sort")
+@implements("sort", "sort_asc")
 def sort(array: Array, direction: str = "asc") -> Array:
     """Sort the elements, preserving the array's shape. Raises: 22023."""
     items, direction = _items(array), abridged(direction).lower()
@@ -79,7 +79,6 @@ def sort(array: Array, direction: str = "asc") -> Array:
     return Array(_sorted(items, descending=direction == "desc"), array.dims, array.lower)
 
 
-implements("sort_asc")(lambda array: sort(array, "asc"))
 implements("sort_desc")(lambda array: sort(array, "desc"))
 
 

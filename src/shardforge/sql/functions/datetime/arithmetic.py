@@ -71,6 +71,7 @@ def utc_of(zone: Zone, local: int) -> int:
     return checked_timestamp(local - zone.offset_of_local(local) * USECS_PER_SECOND)
 
 
+@implements("date_timestamp")
 def date_to_timestamp(days: int) -> int:
     """Midnight of a date."""
     if days == DATE_INFINITY:
@@ -160,26 +161,22 @@ def timestamp_mi(a: int, b: int) -> Interval:
     return justify_hours(Interval(0, 0, a - b))
 
 
-def _add_days(days: int, count: int) -> int:
-    return days if is_date_infinite(days) else checked_date(days + count)
-
-
 @implements("date_pli")
 def date_pli(days: int, count: int) -> int:
     """date + integer."""
-    return _add_days(days, count)
+    return days if is_date_infinite(days) else checked_date(days + count)
 
 
 @implements("integer_pl_date(integer,date)")
 def integer_pl_date(count: int, days: int) -> int:
     """integer + date."""
-    return _add_days(days, count)
+    return date_pli(days, count)
 
 
 @implements("date_mii")
 def date_mii(days: int, count: int) -> int:
     """date - integer."""
-    return _add_days(days, -count)
+    return date_pli(days, -count)
 
 
 @implements("date_mi")

@@ -63,7 +63,9 @@ def timeofday(ctx: EvalContext) -> str:
 # Constructors ---------------------------------------------------------------------------------------
 
 
-def _make_days(year: int, month: int, day: int) -> int:
+@implements("make_date")
+def make_date(year: int, month: int, day: int) -> int:
+    """A date; negative years are BC."""
     astronomical = year + 1 if year < 0 else year
     text = f"{astronomical}-{month:02d}-{day:02d}"
     if year == 0 or not 1 <= month <= 12 or not 1 <= day <= month_days(astronomical, month):
@@ -74,7 +76,9 @@ def _make_days(year: int, month: int, day: int) -> int:
     return days
 
 
-def _make_micros(hour: int, minute: int, second: float) -> int:
+@implements("make_time")
+def make_time(hour: int, minute: int, second: float) -> int:
+    """A time of day."""
     bad = not abs(second) < SECONDS_PER_DAY  # also true for NaN
     micros = 0 if bad else round(second * USECS_PER_SECOND)
     total = (hour * 60 + minute) * 60 * USECS_PER_SECOND + micros
@@ -93,23 +97,11 @@ def _seconds_text(second: float) -> str:
     return "NaN" if math.isnan(second) else f"{second:02g}"
 
 
-@implements("make_date")
-def make_date(year: int, month: int, day: int) -> int:
-    """A date; negative years are BC."""
-    return _make_days(year, month, day)
-
-
-@implements("make_time")
-def make_time(hour: int, minute: int, second: float) -> int:
-    """A time of day."""
-    return _make_micros(hour, minute, second)
-
-
 @implements("make_timestamp")
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, second: float) -> int:
     """A timestamp."""
-    days = _make_days(year, month, day)
-    value = days * USECS_PER_DAY + _make_micros(hour, minute, second)
+    days = make_date(year, month, day)
+    value = days * USECS_PER_DAY + make_time(hour, minute, second)
     if not MIN_TIMESTAMP <= value < END_TIMESTAMP:
         raise QueryError(
             f"timestamp out of range: {year}-{month:02d}-{day:02d} {hour}:{minute:02d}:{_seconds_text(second)}",

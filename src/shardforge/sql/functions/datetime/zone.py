@@ -152,22 +152,9 @@ def generate_series_at_zone(start: int, stop: int, step: Interval, name: str) ->
 # Casts ----------------------------------------------------------------------------------------------
 
 
-@implements("date_timestamp")
-def date_timestamp(days: int) -> int:
-    """date to timestamp."""
-    return date_to_timestamp(days)
-
-
-@implements("date_timestamptz", context=True)
-def date_timestamptz(ctx: EvalContext, days: int) -> int:
-    """date to timestamptz: midnight in the session's zone."""
-    local = date_to_timestamp(days)
-    return local if is_timestamp_infinite(local) else utc_of(zone_of(ctx), local)
-
-
-@implements("timestamptz(date,time without time zone)", context=True)
-def timestamptz_of_date_time(ctx: EvalContext, days: int, time: int) -> int:
-    """date and time to timestamptz, in the session's zone."""
+@implements("date_timestamptz", "timestamptz(date,time without time zone)", context=True)
+def timestamptz_of_date_time(ctx: EvalContext, days: int, time: int = 0) -> int:
+    """date and time (midnight by default) to timestamptz, in the session's zone."""
     local = date_to_timestamp(days)
     return local if is_timestamp_infinite(local) else utc_of(zone_of(ctx), local + time)
 

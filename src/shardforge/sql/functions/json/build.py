@@ -42,16 +42,6 @@ _TEXTS = frozenset((oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.NAM
 _NOT_KEYS = frozenset((oids.JSON, oids.JSONB, oids.RECORD))
 
 
-def _moment_text(oid: int) -> Writer | None:
-    if oid == oids.DATE:
-        return lambda _settings, value: format_date(value)
-    if oid == oids.TIMESTAMP:
-        return _timestamp_text
-    if oid == oids.TIMESTAMPTZ:
-        return _timestamptz_text
-    return None
-
-
 def _timestamp_text(_settings: TypeSettings, value: int) -> str:
     return (json_timestamp(value, None) if COMPILED else None) or format_timestamp(value, "T")
 
@@ -64,9 +54,12 @@ def _timestamptz_text(settings: TypeSettings, value: int) -> str:
 @lru_cache(maxsize=512)
 def plain_text(oid: int) -> Writer:
     """Return the function that formats a value as the contents of a JSON string."""
-    moment = _moment_text(oid)
-    if moment is not None:
-        return moment
+    if oid == oids.DATE:
+        return lambda _settings, value: format_date(value)
+    if oid == oids.TIMESTAMP:
+        return _timestamp_text
+    if oid == oids.TIMESTAMPTZ:
+        return _timestamptz_text
     if oid in _TEXTS:
         return lambda _settings, value: str(value)
     return lambda settings, value: types.output_function(oid, settings)(value)
@@ -90,7 +83,7 @@ def _general_writer(oid: int) -> Writer:
     if oid == oids.HSTORE:  # same result as hstore's cast to json
         return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
-        return _write_record
+        return _record_text
     if is_list(oid):
         write = json_writer(types.type_by_oid(oid).element)
         return lambda settings, value: _write_array(write, settings, value, ",")
@@ -133,16 +126,12 @@ def _folded(items: Sequence[Any], dims: Sequence[int], join: Callable[[Sequence[
     return items
 
 
-def _write_record(settings: TypeSettings, value: Any) -> str:
-    return _record_text(settings, value, ",")
-
-
 @lru_cache(maxsize=256)
 def _record_writer(names: tuple[str, ...], field_types: tuple[int, ...]) -> RecordWriter:
     return RecordWriter(names, [_value_writer(oid) for oid in field_types])
 
 
-def _record_text(settings: TypeSettings, value: Any, separator: str) -> str:
+def _record_text(settings: TypeSettings, value: Any, separator: str = ",") -> str:
     assert isinstance(value, Record), "rows converted to JSON carry their field names"
     return _record_writer(value.names, value.types).text(settings, value, separator)
 
@@ -159,7 +148,7 @@ def jsonb_builder(oid: int) -> Builder:
     if oid == oids.JSON:
         return lambda _settings, value: parse_tree(value)
     if oid == oids.JSONB:
-        return lambda _settings, value: _tree(value)
+        return lambda _settings, value: value.value
     if oid == oids.HSTORE:
         return lambda _settings, value: hstore.as_jsonb(value).value
     if _is_record(oid):
@@ -167,10 +156,6 @@ def jsonb_builder(oid: int) -> Builder:
     if is_list(oid):
         return _array_builder(jsonb_builder(types.type_by_oid(oid).element))
     return plain_text(oid)
-
-
-def _tree(value: Jsonb) -> JsonTree:
-    return value.value
 
 
 def _number_builder(oid: int) -> Builder:
@@ -224,7 +209,7 @@ def to_jsonb(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Jso
 @implements("row_to_json", context=True)
 def row_to_json(ctx: EvalContext, value: Any) -> str:
     """A row as a json object."""
-    return _record_text(ctx.settings, value, ",")
+    return _record_text(ctx.settings, value)
 
 
 @implements("row_to_json_pretty", context=True)

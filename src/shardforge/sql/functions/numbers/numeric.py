@@ -131,14 +131,12 @@ def numeric_mod(a: Decimal, b: Decimal) -> Decimal:
     """The remainder, with the dividend's sign."""
     if a.is_nan() or b.is_nan():
         return NAN
+    if not b:
+        raise division_by_zero()
     if a.is_infinite():
-        if not b:
-            raise division_by_zero()
         return NAN
     if b.is_infinite():
         return a
-    if not b:
-        raise division_by_zero()
     return rescaled(divided(a, b)[1], max(scale_of(a), scale_of(b)))
 
 

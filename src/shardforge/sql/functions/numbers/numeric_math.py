@@ -56,17 +56,12 @@ def ln_weight(value: Decimal) -> int:
         x = EXACT.subtract(value, ONE)
         if not x:
             return 0
-        return _first_digit_weight(x)
+        return x.adjusted()
     adjusted = value.adjusted()
     digits = value.as_tuple().digits
     mantissa = int("".join(map(str, digits[:8])).ljust(8, "0"))
     logarithm = math.log(mantissa) + (adjusted - 7) * 2.302585092994046
     return int(math.log10(abs(logarithm)))
-
-
-def _first_digit_weight(x: Decimal) -> int:
-    """The decimal weight of the first base-10000 digit plus its own (int) log10."""
-    return x.adjusted()
 
 
 @implements("numeric_sqrt")

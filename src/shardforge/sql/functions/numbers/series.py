@@ -14,18 +14,12 @@ def _zero_step() -> QueryError:
     return QueryError("step size cannot equal zero", "22023")
 
 
-@implements("generate_series_step_int4", "generate_series_step_int8")
-def generate_integers(start: int, stop: int, step: int) -> range:
+@implements("generate_series_step_int4", "generate_series_step_int8", "generate_series_int4", "generate_series_int8")
+def generate_integers(start: int, stop: int, step: int = 1) -> range:
     """start, start + step, ... up to and including `stop`."""
     if step == 0:
         raise _zero_step()
     return range(start, stop + (1 if step > 0 else -1), step)
-
-
-@implements("generate_series_int4", "generate_series_int8")
-def generate_integers_by_one(start: int, stop: int) -> range:
-    """start, start + 1, ... up to and including `stop`."""
-    return range(start, stop + 1)
 
 
 def _check_finite(value: Decimal, what: str) -> None:
@@ -35,8 +29,8 @@ def _check_finite(value: Decimal, what: str) -> None:
         raise QueryError(f"{what} cannot be infinity", "22023")
 
 
-@implements("generate_series_step_numeric")
-def generate_numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]:
+@implements("generate_series_step_numeric", "generate_series_numeric")
+def generate_numerics(start: Decimal, stop: Decimal, step: Decimal = ONE) -> Iterator[Decimal]:
     """start, start + step, ... up to and including `stop`, with the larger scale of `start` and `step`."""
     _check_finite(start, "start value")
     _check_finite(stop, "stop value")
@@ -53,6 +47,3 @@ def _numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]
         if current == stop:  # another step could overflow
             return
         current = numeric_add(current, step)
-
-
-implements("generate_series_numeric")(lambda start, stop: generate_numerics(start, stop, ONE))

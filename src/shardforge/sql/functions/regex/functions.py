@@ -81,19 +81,16 @@ def _row(found: Found, groups: int) -> Array:
     return Array(found.groups() if groups else (found[0],))
 
 
-@matching("regexp_match")
-def regexp_match(text: str, pattern: str, flags: str) -> Array | None:
+@matching("regexp_match", "regexp_match_no_flags")
+def regexp_match(text: str, pattern: str, flags: str = "") -> Array | None:
     """The first match's submatches."""
     regex = compile_regex(pattern, _without_global(flags, "regexp_match()"))
     found = regex.search(text, captures=True)
     return None if found is None else _row(found, regex.groups)
 
 
-matching("regexp_match_no_flags")(lambda text, pattern: regexp_match(text, pattern, ""))
-
-
-@matching("regexp_matches")
-def regexp_matches(text: str, pattern: str, flags: str) -> Iterator[Array]:
+@matching("regexp_matches", "regexp_matches_no_flags")
+def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterator[Array]:
     """The submatches of the first match, or of all with g."""
     regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
     for found in regex.matches(text, captures=True):
@@ -102,16 +99,10 @@ def regexp_matches(text: str, pattern: str, flags: str) -> Iterator[Array]:
             return
 
 
-matching("regexp_matches_no_flags")(lambda text, pattern: regexp_matches(text, pattern, ""))
-
-
-@matching("regexp_like")
-def regexp_like(text: str, pattern: str, flags: str) -> bool:
+@matching("regexp_like", "regexp_like_no_flags")
+def regexp_like(text: str, pattern: str, flags: str = "") -> bool:
     """Whether there is a match."""
     return compile_regex(pattern, _without_global(flags, "regexp_like()")).test(text)
-
-
-matching("regexp_like_no_flags")(lambda text, pattern: regexp_like(text, pattern, ""))
 
 
 @matching("regexp_count", "regexp_count_no_flags", "regexp_count_no_start")

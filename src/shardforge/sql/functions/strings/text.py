@@ -237,8 +237,8 @@ def padded(text: str, missing: int, fill: str, *, on_left: bool) -> str:
     return sliced.grown(chain(filler, kept) if on_left else chain(kept, filler))
 
 
-@implements("lpad")
-def lpad(text: str, length: int, fill: str) -> str:
+@implements("lpad", "lpad(text,integer)")
+def lpad(text: str, length: int, fill: str = " ") -> str:
     """Pad text on the left to `length`, or truncate it to that length."""
     if length > LENGTH_BYTES_MAX // 4:
         raise _too_large()
@@ -248,8 +248,8 @@ def lpad(text: str, length: int, fill: str) -> str:
     return padded(text, missing, fill, on_left=True) if fill else text
 
 
-@implements("rpad")
-def rpad(text: str, length: int, fill: str) -> str:
+@implements("rpad", "rpad(text,integer)")
+def rpad(text: str, length: int, fill: str = " ") -> str:
     """Pad text on the right to `length`, or truncate it to that length."""
     if length > LENGTH_BYTES_MAX // 4:
         raise _too_large()
@@ -257,10 +257,6 @@ def rpad(text: str, length: int, fill: str) -> str:
     if missing <= 0:
         return left(text, max(length, 0))
     return padded(text, missing, fill, on_left=False) if fill else text
-
-
-implements("lpad(text,integer)")(lambda text, length: lpad(text, length, " "))
-implements("rpad(text,integer)")(lambda text, length: rpad(text, length, " "))
 
 
 @implements("replace_text")
@@ -301,10 +297,7 @@ implements("text_name")(truncated_name)
 implements("bpchar_name")(lambda text: truncated_name(rtrim(text)))
 
 
-@implements("text_char")
-def text_char(text: str) -> str:
-    """The first byte."""
-    return parse_char(text)
+implements("text_char")(parse_char)
 
 
 @implements("nameconcatoid")

@@ -103,17 +103,9 @@ def quote_nullable(text: str | None) -> str:
     return "NULL" if text is None else quote_literal(text)
 
 
-@implements("quote_literal(anyelement)", context=True, typed=True)
-def quote_literal_any(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
-    """quote_literal of any value's text."""
-    del result_type
-    to_text = cast_to_text(arg_types[0])
-    return lambda context, value: quote_literal(to_text(context, value))
-
-
-@implements("quote_nullable(anyelement)", context=True, typed=True)
+@implements("quote_nullable(anyelement)", "quote_literal(anyelement)", context=True, typed=True)
 def quote_nullable_any(arg_types: tuple[int, ...], result_type: int) -> Callable[..., str]:
-    """quote_nullable of any value's text."""
+    """quote_nullable of any value's text. quote_literal is the same function, declared strict."""
     del result_type
     to_text = cast_to_text(arg_types[0])
     return lambda context, value: "NULL" if value is None else quote_literal(to_text(context, value))

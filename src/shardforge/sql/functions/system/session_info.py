@@ -54,14 +54,8 @@ _fact("pg_client_encoding", lambda context: context.settings.show("client_encodi
 # ---------------------------------------------------------------- settings
 
 
-@implements("show_config_by_name", context=True)
-def current_setting(context: EvalContext, name: str) -> str:
-    """SHOW as a function."""
-    return context.settings.show(name)
-
-
-@implements("show_config_by_name_missing_ok", context=True)
-def current_setting_missing_ok(context: EvalContext, name: str, missing_ok: bool) -> str | None:
+@implements("show_config_by_name", "show_config_by_name_missing_ok", context=True)
+def current_setting(context: EvalContext, name: str, missing_ok: bool = False) -> str | None:
     """SHOW as a function. With `missing_ok`, an unknown name returns NULL."""
     return context.settings.get(name) if missing_ok else context.settings.show(name)
 

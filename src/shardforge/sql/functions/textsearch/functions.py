@@ -91,6 +91,7 @@ def _lexemes(config: Configuration, text: str) -> Iterator[tuple[str, int]]:
 
 
 _KINDS: Final = ("string", "numeric", "boolean", "key")
+_STRINGS: Final = Jsonb("string")
 
 
 class Number(str):
@@ -156,7 +157,7 @@ def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVecto
     return vector_of(entries())
 
 
-def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb) -> TsVector:
+def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb = _STRINGS) -> TsVector:
     """Build the tsvector of the document values that the flags select."""
     return _of_tree(config, document.value, _wanted(flags))
 
@@ -166,29 +167,16 @@ def read_json(document: str) -> Any:
     return decoded(json.JSONDecoder(parse_float=Number, parse_int=Number, object_pairs_hook=Pairs), document)
 
 
-def json_to_tsvector(config: Configuration, document: str, flags: Jsonb) -> TsVector:
+def json_to_tsvector(config: Configuration, document: str, flags: Jsonb = _STRINGS) -> TsVector:
     """The tsvector of a json document, whose parts are taken in their written order."""
     return _of_tree(config, read_json(document), _wanted(flags))
-
-
-_STRINGS: Final = Jsonb("string")
-
-
-def strings_of_jsonb(config: Configuration, document: Jsonb) -> TsVector:
-    """The lexemes of all strings in a document."""
-    return jsonb_to_tsvector(config, document, _STRINGS)
-
-
-def strings_of_json(config: Configuration, document: str) -> TsVector:
-    """The tsvector of the strings in a json document."""
-    return json_to_tsvector(config, document, _STRINGS)
 
 
 with_configuration("to_tsvector", to_tsvector)
 with_configuration("jsonb_to_tsvector", jsonb_to_tsvector)
 with_configuration("json_to_tsvector", json_to_tsvector)
-with_configuration("jsonb_string_to_tsvector", strings_of_jsonb)
-with_configuration("json_string_to_tsvector", strings_of_json)
+with_configuration("jsonb_string_to_tsvector", jsonb_to_tsvector)
+with_configuration("json_string_to_tsvector", json_to_tsvector)
 implements("get_current_ts_config", context=True)(current)
 
 
