@@ -1,8 +1,8 @@
 """Assembles a running node from the other packages, and manages the cluster.
 
 `Node` is the entry point: it is started from a configuration, and later stopped. Start reading at `node.py`. The
-*controller* is the process that leads the meta shard. An *incarnation* is one period of a node's membership on the
-roster.
+*controller* is the process that leads the meta shard. The *roster* is its list of live processes, and an *incarnation*
+is one period of a node's membership on the roster.
 
     assembly                 node  parts  environment (what the simulator replaces)  memory_disk
     joining and membership   membership/  keyring

@@ -1,7 +1,7 @@
 """Handles administrative requests: cluster status, removing nodes, and splitting, merging and moving shards.
 
-Any node accepts them and forwards them to the controller. If there is no controller, a node answers a status request
-from its own knowledge.
+Any node accepts them and forwards them to the controller, the node that leads the meta shard. If there is no
+controller, a node answers a status request from its own knowledge.
 """
 
 from __future__ import annotations
@@ -114,9 +114,9 @@ class Operations:
         return self._own_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
-        """Fetch a node's jobs, or None on failure.
+        """Fetch the status of a node's background jobs, or None on failure.
 
-        They are left out of regular reports to keep an idle cluster cheap.
+        Regular reports omit the jobs, to keep an idle cluster cheap.
         """
         try:
             jobs = await self._calls.to(node, JOBS, None)

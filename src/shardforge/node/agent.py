@@ -1,8 +1,9 @@
 """Implements each member's side of the controller protocol: reporting, and creating and removing replicas.
 
-The controller makes all decisions, and the agent only responds. The controller also distributes the *address book*,
-which lists the members, their addresses and the cluster version. The agent persists it in the data directory, so that a
-restarted node can find the others before any of them contacts it.
+The controller (the meta shard's leader) polls every member for a report, and makes all decisions. The agent only
+responds. A poll also carries the *address book*, which lists the members, their addresses and the cluster version. The
+agent persists the book in the data directory, so that a restarted node can find the others before any of them contacts
+it.
 """
 
 from __future__ import annotations
@@ -123,16 +124,17 @@ class NodeAgent:
         )
 
     async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:
-        """Poll a node as the controller. Afterwards the node has this node's book, unless it had a newer one.
+        """Poll a node on behalf of the controller, and return its report. Raises DatabaseError.
 
-        `last` is its previous report, which shows what need not be sent again. Raises DatabaseError.
+        Afterwards the polled node has this node's address book, unless its own was newer. `last` is the polled node's
+        previous report. With it, an unchanged book and unchanged shard reports are not sent again.
         """
         book = self.book
         if last is not None and last.book == book.age:
             report = await self._poll(node, book.age, None, last.edition)
             if last.edition and report.edition == last.edition:
                 report = replace(report, shards=report.meta_shard + last.data_shards)
-            if report.book >= book.age:  # otherwise it has restarted
+            if report.book >= book.age:  # otherwise the polled node has restarted, and needs the book
                 return report
         return await self._poll(node, book.age, book, 0)
 
@@ -253,7 +255,7 @@ class NodeAgent:
             self._host.adopt(missing)
         except OSError as error:
             raise failure(error, "make room for a replica") from error
-        if missing:  # the caller may not know yet that a split created one
+        if missing:  # the controller may request a replica that a split has already created
             log.info("this node was given replicas of shards %s", [shard.id for shard in missing])
 
     async def _on_drop(self, drops: list[Drop]) -> None:
@@ -278,7 +280,11 @@ class NodeAgent:
             raise kept
 
     def _absorbed(self, drop: Drop) -> bool:
-        """Whether a merged shard can be deleted: a local replica has durably absorbed it, or none needs to."""
+        """Whether the replica of a merged shard can be deleted.
+
+        It can once a local replica has durably recorded the merge, or if this node has no replica of the absorbing
+        shard.
+        """
         having = [one for one in self._host.replicas if drop.shard in one.descriptor.absorbed]
         if having:
             return all(replica.recorded for replica in having)

@@ -56,7 +56,7 @@ class Environment:
     read_config: Callable[[], Awaitable[Config]] | None = None
     """Rereads the configuration. None if a program supplied the configuration, which then never changes."""
     read_key: Callable[[SecurityConfig], Awaitable[ClusterKey]] = read_configured_key
-    """Reads the cluster key of a node whose disk has none."""
+    """Reads the cluster key from the configuration, for a node whose disk has no key."""
     siblings: Siblings | None = None
     """The processes of this machine, if one parent process runs them all."""
 

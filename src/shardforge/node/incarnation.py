@@ -1,7 +1,9 @@
 """Builds the components of one incarnation: the store, the catalog and the instance that runs sessions.
 
-They are built when the node joins the roster, and discarded when it stops or is declared dead. State that the other
-nodes have written off (locks, caches, reserved numbers, plans) therefore cannot outlive the incarnation.
+An *incarnation* is one period of a node's membership on the *roster*, the controller's list of live processes.
+`lifecycle` builds the components when the node joins the roster, and discards them when it stops or is declared dead.
+State that the other nodes have written off (locks, caches, reserved numbers, plans) therefore cannot outlive the
+incarnation.
 """
 
 from __future__ import annotations
@@ -93,10 +95,10 @@ class Incarnation:
         machine: NodeId | None,
         further: Callable[[], Collection[NodeId]],
     ) -> Incarnation:
-        """Wait until a controller admits this node, and load the catalog.
+        """Wait until a controller adds this node to the roster, load the catalog, and start the background jobs.
 
-        `started` holds the machine's wall and monotonic clocks at the node's start. For `machine`, see `Member`.
-        `further` returns the other processes of this machine, if this node is its first.
+        `started` holds the machine's wall and monotonic clocks at the node's start. `machine` is the first process of
+        this machine, or None if this node is the first. In that case `further` returns the machine's other processes.
         """
         config, blocking = apportioned(live.now), services.blocking
         host, store = services.host, await join_store(services, config)

@@ -1,4 +1,9 @@
-"""Holds a node's copy of the cluster key, and distributes it from the controller (see `cluster.key`)."""
+"""Holds a node's copy of the cluster key, the shared secret with which members authenticate to each other.
+
+Every node persists the key that the controller (the meta shard's leader) sends it. The controller runs `distribute`: it
+reads the key from the meta shard, sends it to every member, and then stores the key's next step, until no step is left.
+`cluster.key` defines the steps, which make a new key required or rotate an existing one.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ KEY_STATE: Final = Method("key.state", NOTHING, KeyState, seconds=2.0)
 GIVE_KEY: Final = Method("key.give", ClusterKey, NOTHING, seconds=5.0)
 ROUND_SECONDS: Final = 0.5
 SILENT_ATTEMPTS: Final = 3
-"""The failed attempts after which a member is reported.
+"""The number of failed attempts after which a member is listed in `Keyring.awaited`.
 
 One failure is normal, because a node that drops the old secret closes the connection before it responds.
 """
@@ -124,7 +129,10 @@ class Keyring:
                 )
 
     async def update(self, coordinator: Coordinator, change: Callable[[ClusterKey], ClusterKey]) -> ClusterKey:
-        """Change the key in the meta shard, and adopt it. The first controller stores its own key, or a new one."""
+        """Apply `change` to the key in the meta shard, start using the result on this node, and return it.
+
+        If no key is stored yet, `change` starts from this node's own key, or else from a newly generated one.
+        """
 
         async def write(transaction: Transaction) -> ClusterKey:
             await transaction.lock([KEY_ROW], LockStrength.UPDATE, WaitPolicy.BLOCK)

@@ -21,7 +21,10 @@ log = logging.getLogger("shardforge.node")
 
 
 async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
-    """Spread this node's leaderships over the `alive` voters. Returns when they lead, or after `ROUNDS` attempts."""
+    """Transfer the leadership of each shard that this node leads to an `alive` voter, spreading them evenly.
+
+    Returns once other nodes lead those shards, or after `ROUNDS` attempts.
+    """
     asked: Counter[tuple[ShardId, NodeId]] = Counter()
     given: Counter[NodeId] = Counter()
 

@@ -1,7 +1,13 @@
 """Runs a node's lifecycle: it joins the roster, serves clients, and rejoins after being declared dead.
 
-While the node leads the meta shard, it also runs the controller, which is transparent to sessions. While it is excluded
-because of a cut link, it has no incarnation.
+The *roster* is the controller's list of live processes, on which each process holds a lease. An *incarnation* is one
+period of membership on it. A background job repeats these steps:
+
+1. Wait while the node is excluded, that is, barred from serving because of a cut network link (`link_watch`).
+2. Start an incarnation and its jobs, and accept sessions. One of the jobs runs the controller whenever this node leads
+   the meta shard, which is transparent to sessions.
+3. Watch the lease. While the node has no lease, new clients get stale reads (`stale_reads`).
+4. End the incarnation when the node is declared dead, is excluded, or has had no lease for too long.
 
 Invariant: every incarnation that was started is ended exactly once, regardless of cancellations. Its sessions end with
 it.
@@ -54,7 +60,10 @@ STANDBY_TICKS: Final = 2
 CUT_OFF_TICKS: Final = 14
 """After this many ticks without a lease, the sessions are ended so that their clients move to another node."""
 FAILOVER_ROUND_TRIPS: Final = 50
-"""The extra round trips for which distant nodes wait. Their votes often split, and each further election is slower."""
+"""The number of network round trips that is added to `CUT_OFF_TICKS`.
+
+Distant nodes need longer for a failover: their votes often split, and each further election is slower.
+"""
 
 log = logging.getLogger("shardforge.node")
 
@@ -217,9 +226,9 @@ class Lifecycle:
         self._links.note_end(0)
 
     async def _begin_unless_excluded(self) -> Incarnation | None:
-        """Start an incarnation, aborting on exclusion.
+        """Start an incarnation and return it, or abort and return None if this node becomes excluded meanwhile.
 
-        A new process calls all others, so a cut would block it forever.
+        A starting incarnation calls all other processes, so a cut link would block it forever.
         """
 
         async def begin() -> None:
@@ -269,9 +278,10 @@ class Lifecycle:
             self._peering.record_event(f"node {self._host.node} reaches {reach}")
 
     def _cut_off_ticks(self) -> float:
-        """The ticks without a lease after which sessions end.
+        """Return the number of ticks without a lease after which sessions end.
 
-        Only responsive nodes add latency, so isolation adds none.
+        It grows with the round-trip time to responsive nodes. Unreachable nodes do not count, so a partition does not
+        lengthen it.
         """
         round_trip_ms = self._host.surroundings.round_trip_ticks * self._host.timing.tick_ms
         return CUT_OFF_TICKS + FAILOVER_ROUND_TRIPS * round_trip_ms / 1000 / TICK_SECONDS

@@ -1,9 +1,13 @@
 """Probes the links to all other nodes, and reacts to cut links (docs/internals/links.md).
 
-Each node computes its own detours. The meta shard's leader decides which nodes are excluded, and its verdict is
-piggybacked on the probes. An excluded node transfers its leaderships, including the meta shard's, and ends its
-incarnation. The probes also carry the nodes' vitals (`sick_watch`), and a sick node transfers its leaderships in the
-same way.
+In each round, a node probes every other node, updates its table of links (`cluster.links`), and computes its *detours*:
+routes through other nodes around its cut links. The controller, which leads the meta shard, then decides which nodes
+are *excluded* from serving, so that all serving nodes can reach each other. This *verdict* is piggybacked on the
+probes. An excluded node transfers its leaderships, including the meta shard's, and ends its incarnation (its membership
+on the roster, the controller's list of live processes).
+
+The probes also carry latency measurements (`sick_watch`). A *sick* node, which is much slower than the others,
+transfers its leaderships too.
 
 None of this depends on the roster, a timestamp or a commit, because a cut can block any of them.
 """
@@ -98,16 +102,20 @@ class LinkWatch:
         return {node for node, against in self._table.own.unanswered.items() if against >= DOUBT_ROUNDS}
 
     def refusal(self) -> str:
-        """Why this node rejects clients.
+        """Return the reason why this node rejects clients, or "" if it is not excluded.
 
-        Empty if it is not excluded, or if it hears from no node and so cannot know.
+        The result is also "" if this node hears from no other node, because it then cannot know whether it is still
+        excluded.
         """
         if not self.excluded or not self._table.reports:
             return ""
         return f"this node is excluded from the cluster while {self._own_faults()}"
 
     def isolation(self) -> str:
-        """Why this node cannot join the nodes that it hears from. They consider it dead, so no verdict excludes it."""
+        """Return a description of the cuts that separate this node from a majority, or "" if there are none.
+
+        The majority considers such a node dead, so no verdict excludes it.
+        """
         return f"this node reaches no majority while {self._own_faults()}" if self._table.is_isolated() else ""
 
     def _own_faults(self) -> str:
@@ -226,9 +234,9 @@ class LinkWatch:
             self.changed.send()
 
     def _hand_over(self) -> None:
-        """Transfer leaderships if this node is excluded or sick.
+        """Transfer this node's leaderships if it is excluded or sick.
 
-        This runs every round, since it can still win elections.
+        This runs every round, because such a node can still win elections.
         """
         set_aside = self.set_aside
         if self._host.node not in set_aside:

@@ -55,9 +55,9 @@ class NodeLogs:
         await self._clock.sleep(POLL_SECONDS)
 
     async def _check_audit(self) -> None:
-        """Fail the job if the audit log fails.
+        """Raise the audit file's write error, if it has one. Otherwise record any gap in the audit log.
 
-        That reaches system.log and the health, even with an older controller.
+        A failing job appears in system.log and in the cluster's health, even if the controller runs an older release.
         """
         if self._audit_file is not None and (problem := self._audit_file.problem):
             raise unwritable(problem)

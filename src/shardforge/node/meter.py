@@ -19,7 +19,7 @@ class Meter:
     def __init__(self, node: NodeId, clock: Clock) -> None:
         self.process = ProcessUse()
         self.shards: dict[ShardId, ShardUse] = {}
-        """The load of each shard whose current tenure covered the whole window."""
+        """The load of each shard that this node has led without interruption for the whole window."""
         self._node = node
         self._clock = clock
         self._since, self._busy = clock.monotonic_ns(), clock.busy_ns()
@@ -39,7 +39,10 @@ class Meter:
             load.restart()
 
     def read_one(self, shard: ShardId) -> None:
-        """Like `read`, for when no tenure has changed and no other shard has had a request."""
+        """Like `read`, but update only one shard.
+
+        Requires: no leadership has changed, and no other shard had a request.
+        """
         passed = self._clock.monotonic_ns() - self._since
         if passed >= WINDOW_NS:
             self._end_window(passed)

@@ -31,7 +31,10 @@ PORT_MAX: Final = 65535
 
 
 class Monitoring:
-    """A node's monitoring. It listens before the node joins, so a probe can distinguish waiting from dead."""
+    """A node's monitoring.
+
+    The HTTP port opens before the node joins, so that a health probe can distinguish a waiting node from a dead one.
+    """
 
     def __init__(self, node: Node, siblings: Siblings | None) -> None:
         self.site: Site | None = None
@@ -91,7 +94,8 @@ class Monitoring:
         await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
         self._node.telemetry.sample(moment)
         await begin_minute(self._node.telemetry.statements, self._node.clock.monotonic_ns() // _MINUTE_NS)
-        if self.site is not None and not self._node.machine:  # a copy in every process would cost too much
+        # Only the machine's first process collects, to limit the cost.
+        if self.site is not None and not self._node.machine:
             await self._node.clock.sleep(_COLLECT_AFTER_SECONDS)
             if (instance := self._node.instance) is not None:
                 await self.site.views.collect_readings(instance)

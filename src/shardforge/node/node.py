@@ -1,8 +1,10 @@
 """Defines `Node`, which starts and stops one process of a cluster from a configuration and an environment.
 
 Startup has three steps. First the node locks its data directory and listens, while clients wait. Then it determines its
-identity, which may take indefinitely. Finally it builds its `Parts` and starts them. Stopping is safe without any
-cleanup, because every start performs crash recovery.
+identity (its node id and cluster), which may take indefinitely. Finally it builds its `Parts` and starts them.
+
+`stop` drains the clients and transfers the node's leaderships first. Stopping is also safe without any cleanup, because
+every start performs crash recovery.
 """
 
 from __future__ import annotations
@@ -147,10 +149,10 @@ class Node:
             self._monitoring.site.use_tls(certificates.web)
 
     def _trusts(self, transport: asyncio.BaseTransport) -> bool:
-        """Whether a command without a key or a certificate may operate the cluster.
+        """Whether a command-line client without a key or a certificate may operate the cluster over this connection.
 
-        A command from this machine may do so while no role has a password. After that, it could be a proxy for any
-        client.
+        It may if the access rules trust its address, or if it connects from this machine while no role has a password.
+        Once a role has a password, being local is not enough, because the peer could be a proxy for any client.
         """
         origin, instances = origin_of(transport, tls=False), self.sessions.instances
         if origin is None:
@@ -219,12 +221,12 @@ class Node:
 
     @property
     def instance(self) -> Instance | None:
-        """The instance that sessions run on, once this node has joined the roster."""
+        """The SQL instance that sessions run on, or None until the controller has admitted this node to serve."""
         return self.sessions.instance
 
     @property
     def store(self) -> Store | None:
-        """The store of the current incarnation."""
+        """The transactional key-value store, or None while this node is not serving (see `lifecycle`)."""
         incarnation = None if self.parts is None else self.lifecycle.incarnation
         return None if incarnation is None else incarnation.store
 

@@ -1,6 +1,9 @@
 """Builds the components that a node has once it knows its id: replicas, membership and operator commands.
 
-They are built synchronously, so a call from another node finds either all of them or none.
+`Node` creates them during startup. They are built synchronously, so a call from another node finds either all of them
+or none. `start` then checks that this process *holds* its node id. If the data directory was moved or copied, the
+process must first take the id over from its previous holder (`membership.takeover`). Only then do the replicas start,
+and the node begins to serve (`lifecycle`).
 """
 
 from __future__ import annotations
@@ -198,8 +201,10 @@ class Parts:
     async def _guard_status(
         self, _method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> bytes:
-        """Reject an unauthenticated caller, unless it could join anyway, or is on loopback before logins are
-        possible.
+        """Run a status request, or reject it if the caller is unauthenticated.
+
+        An unauthenticated caller is allowed if the cluster admits nodes without a key, or if the caller is on loopback
+        and this node cannot check passwords yet.
         """
         sessions = self._sessions
         is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
@@ -238,7 +243,10 @@ class Parts:
     # ---- running ---------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Start working, or start taking over the node's id. Raises DatabaseError."""
+        """Start the replicas and the lifecycle. Raises DatabaseError.
+
+        If this process must first take over its node id, that continues in the background.
+        """
         if self._local.book is not None:
             await self.peering.keep()
         await self._address.find(self.peering.book)
@@ -254,7 +262,7 @@ class Parts:
         await self._work()
 
     async def _work(self) -> None:
-        """Start the replicas and the incarnations. This process must hold its id."""
+        """Start the replicas and the lifecycle. This process must hold its node id."""
         await self._claimant.watch_disks(self._tasks)
         self.host.start()
         self.lifecycle.start()

@@ -1,10 +1,15 @@
 """Rebuilds a cluster from the surviving data directories after it has permanently lost its majority.
 
-The nodes of these directories must be stopped. Each directory includes the subdirectories of its machine's other
-processes. For each shard, the most advanced replica is chosen. All chosen replicas are gathered in one directory, whose
-node continues as a single-node cluster that others can join. It gets a new cluster id, so lost nodes that return can
-neither outvote it nor be mistaken for its members. Unless all replicas are known to be complete, they are cut back to a
-common timestamp (`recovery_point`, `recovery_cut`).
+This implements `shardforge recover`. The nodes of these directories must be stopped. Each directory includes the
+subdirectories of its machine's other processes.
+
+1. `survey` chooses the most advanced replica of each shard. That replica is *complete*, meaning that it has every
+   committed entry, if the replicas of a majority of the voters were examined.
+2. `recover` gathers the chosen replicas in one directory, and makes its node the only voter of each.
+3. Unless all replicas are complete, it *cuts* them: it removes all commits after a common timestamp, the recovery point
+   (`recovery_point`, `recovery_cut`).
+4. The directory gets a new cluster id, so lost nodes that return can neither outvote its node nor be mistaken for
+   members. The node continues as a single-node cluster that others can join.
 
 Invariant: a directory gets its new cluster id only when all its shards can run alone. After a crash before that point,
 rerunning the command finishes the recovery.
@@ -59,7 +64,10 @@ from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, e
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
 CUT_US_MAX: Final = 60_000_000
-"""A cut discards at most a minute of commits. A node that no longer holds all shards may have a much older point."""
+"""The longest span of commits that a cut may discard: one minute.
+
+The limit is needed because a node that no longer holds all shards may have a much older recovery point.
+"""
 LOG_LOST: Final = "a part of its log is lost, so only its data files count"
 
 
@@ -122,9 +130,9 @@ class Survey:
 
     @property
     def may_be_partial(self) -> bool:
-        """Whether transactions may be partially present, apart from `losses`.
+        """Whether the recovered data may contain partial transactions for a reason that `losses` does not list.
 
-        A standby verifies its rows afterwards.
+        Always False for a standby cluster, which verifies its rows afterwards.
         """
         return not (self.point or self.losses or self.is_standby or all(one.complete for one in self.survivors))
 
@@ -202,7 +210,10 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
 
 
 def _point_of(survey: Survey) -> RecoveryPoint | None:
-    """The newest recovery point that all shards can reach, or None if they need none or there is none."""
+    """Return the newest recovery point that all shards can reach, or None if no cut is needed or possible.
+
+    If an interrupted recovery has already started to cut, its point is returned instead.
+    """
     begun = read_point(survey.directory)
     if begun is not None and begun.is_binding:
         return begun
@@ -330,8 +341,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
             home.write_metadata(metadata_of(replace(shard, voters=(node,))))
     if survey.point is not None:
         _cut_all(home, survey, survey.point.timestamp, config)
-    # Treat a pinned version as raised: the meta shard may lack its last entries, and others may use new formats
-    # already.
+    # Adopt the highest cluster version that any directory was prepared (pinned) for. The meta shard may lack the
+    # entries that raised the version, while other shards already use its new formats.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
         if directory.path in process_folders.further_folders(home.path).values():

@@ -1,5 +1,8 @@
 """Removes all commits after one timestamp from recovered replicas, so that no transaction is left partial.
 
+`recovery` calls `apply_logs`, so that every commit is in a storage engine, and then `cut` for each replica. `cut`
+empties the log, and deletes the row versions and commit records that are later than the timestamp.
+
 Requires: the replicas have every commit up to the timestamp, have not garbage-collected any version that is visible at
 it, and are each their shard's only voter. Every step is idempotent, and can be repeated after a crash.
 """
@@ -44,7 +47,10 @@ _DERIVED: Final = ("columns", "vectors")
 
 
 async def apply_logs(directory: DataDirectory, config: Config) -> None:
-    """Apply all log entries, as a start does. No tenure begins, so no intent is resolved. Raises StorageError."""
+    """Apply all log entries, as a node start does. Raises StorageError.
+
+    No shard leader starts serving, so no intent (a write of an undecided transaction) is resolved.
+    """
     node, chance = NodeId(directory.node.node_id), random.Random(0)
     with closing(ThreadBlocking(2)) as blocking:
         network, version = PeerNetwork(node, "", chance), directory.version.version

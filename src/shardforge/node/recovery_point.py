@@ -1,8 +1,11 @@
 """Persists the recovery point: the newest timestamp up to which a node has every commit of the cluster.
 
-`recover` cuts the replicas back to it. The timestamp cannot be derived from the logs, because commits are not logged in
-timestamp order, and an idle shard looks the same as a lagging one. A node that holds all shards therefore records a
-closed timestamp whenever it has applied one, at most twice per second.
+`shardforge recover` removes all later commits from the replicas. The timestamp cannot be derived from the logs, because
+commits are not logged in timestamp order, and an idle shard looks the same as a lagging one.
+
+A node that holds all shards therefore polls the leaders (`stale_reads`) for a *closed timestamp*, at or below which no
+more commits can occur, and for the log index that it requires of each shard. Once the local replicas have applied those
+indexes, `PointKeeper` writes the point to a file, at most twice per second.
 
 Invariant: replicas that contain the recorded entries have every commit up to the recorded timestamp.
 """
@@ -89,7 +92,8 @@ class PointKeeper:
     def offer(self, closed: Closed) -> None:
         """Offer the leaders' closed timestamp as the next point, unless it adds nothing new.
 
-        An earlier offer stays until it has been applied. Otherwise replicas that always lag would never reach one.
+        A pending offer is kept until the replicas have applied it. If newer offers replaced it, replicas that always
+        lag would never reach any of them.
         """
         kept = self._kept
         if self._offered is not None and self._offered.applied.keys() == closed.applied.keys():

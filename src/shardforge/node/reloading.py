@@ -58,7 +58,10 @@ class Reloader:
         self._seen: Stamps = []
         self._refused: Stamps = []
         self._reading: list[Stamps] = []
-        """The file versions that threads are still reading. Such a read may hang forever."""
+        """The fingerprints of the files that threads are still reading.
+
+        A read may hang forever, so it is not repeated.
+        """
         self._turn = asyncio.Lock()
         """Serializes reloads, so that a slow read cannot overwrite the result of a later one."""
         self._jobs = jobs

@@ -1,5 +1,9 @@
 """Defines the report that a node sends to the controller, and the controller's other messages.
 
+The controller (the meta shard's leader) sends each node a `Poll`, and the node responds with a `NodeReport`, which its
+`Reporter` builds. An idle shard *sleeps*: its Raft group stops ticking. While all of a node's data shards sleep, their
+reports are numbered by an *edition*, and are not sent again until they change.
+
 Every message is a msgspec array that can be extended by appending fields. A message that cannot be decoded is rejected,
 never guessed at.
 """
@@ -81,21 +85,23 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """Corruption on its disk that was repaired without any loss since it started."""
     use: ProcessUse = ProcessUse()
     book: Age = (0, 0)
-    """The age of its copy of the address book."""
+    """The `AddressBook.age` of the node's copy of the address book."""
     holds_version: bool = False
     pinned_at: Age = (0, 0)
-    """See `VersionState`. The pin is durable."""
+    """The age of the address book for which the node durably pinned its data directory (see `VersionState`)."""
     shard_room: int | None = None
     """How many more replicas fit in its open file limit. None if there is no limit or the node does not report it."""
     edition: int = 0
-    """A number that stays the same while its data shards sleep and their reports are unchanged. Otherwise 0."""
+    """Identifies the data shards' reports while those shards sleep, and changes when the reports do. 0 if any
+    is awake.
+    """
     name: str = ""
     is_exposed: bool = False
     """Whether it listens beyond loopback, which its address may not reveal."""
     admits_anybody: bool = False
     """Whether it has security.require_cluster_key turned off."""
     events: list[Event] | None = None
-    """Its response to the events that the poll offered."""
+    """The node's whole event log if it still differs from the controller's after the poll, otherwise None."""
 
     @property
     def meta_shard(self) -> list[ShardReport]:
@@ -137,8 +143,9 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     machines_ever: int = 0
     cluster_version: int = OLDEST
     proposed_version: int = 0
-    """The version that the cluster gets once all members have pinned their directories. 0 if no raise is in
-    progress.
+    """The proposed next cluster version, or 0 if no upgrade is in progress.
+
+    It takes effect once all members have pinned their directories, so that older releases refuse to open them.
     """
     names: dict[NodeId, str] = {}
 
@@ -168,7 +175,10 @@ class Poll(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True):
-    """A replica that its group removed at log `index`. If the replica has applied more, it was added again."""
+    """A request to delete a replica whose node was not a member of the group as of log `index`.
+
+    If the replica has applied a later entry, it was added to the group again, and is kept.
+    """
 
     shard: ShardId
     index: int

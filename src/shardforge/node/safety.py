@@ -1,6 +1,8 @@
 """Answers the questions of a rolling restart: whether this machine has caught up, and whether it may stop.
 
-`cluster.safety` makes the decisions. Nothing here runs except on request.
+Each check fetches the cluster's status twice, `CATCH_UP_SECONDS` apart, and `cluster.safety` decides from the two
+documents. A check for stopping also asks every other machine whether it is about to stop. Nothing here runs except on
+request.
 
 Invariant: two machines never have permission to stop at the same time. Each announces its intent to stop before it asks
 the others, so of any two, at least one sees the other. The controller holds no state for this.
@@ -31,7 +33,7 @@ CHECK_STOP: Final = Method("stop.check", NOTHING, str, 30.0)
 """The same check as `MAY_STOP`, but it grants no permission."""
 IS_STOPPING: Final = Method("stop.intended", NOTHING, bool, 1.0)
 IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0)
-"""Lets an excluded node query a machine through a node that is serving."""
+"""`IS_STOPPING`, relayed through a serving node, for a caller that is excluded because of a cut link."""
 CATCH_UP_SECONDS: Final = 0.5
 """The interval between the two status snapshots."""
 LOOK_AGAIN_SECONDS: Final = 1.0
@@ -61,8 +63,9 @@ class Safety:
         self._incarnation = 0
         self._lack = UNKNOWN
         self._caught_up_among = 0
-        """The number of machines that shards could use when this one was found to be caught up, or 0 if it has not
-        been.
+        """The cluster's machine count, capped at the replication factor, when this machine last passed the check.
+
+        0 if it has not passed yet.
         """
         self._looking: asyncio.Task[None] | None = None
         self._askers = 0
@@ -101,7 +104,11 @@ class Safety:
         return before
 
     async def why_needed(self) -> str:
-        """Why this machine should not stop now. After "", others are refused until it has restarted and caught up."""
+        """Return the reason why this machine should not stop now, or "" to grant it permission to stop.
+
+        After a permission, other machines are refused until this one has restarted and caught up, or the permission has
+        expired.
+        """
         before = await self._first_look()
         self._askers += 1
         try:
@@ -122,7 +129,10 @@ class Safety:
         return Outlook(before, await self._document()).why_needed(self._machine, stopping)
 
     def _go_between(self) -> NodeId | None:
-        """If this node is excluded, a serving node that it can reach. Such a node reaches all other serving nodes."""
+        """Return a serving node to relay calls through if a cut link has excluded this node, otherwise None.
+
+        A serving node can reach all other serving nodes.
+        """
         watch = self._peering.link_watch
         if self._machine not in watch.verdict.excluded:
             return None

@@ -1,7 +1,16 @@
 """Implements the controller's requests to shard leaders: membership changes, transfers, splits and merges.
 
-It contains both the calling side and the handlers. A "survey" measures how a shard's bytes are distributed over its
-keys, in order to choose a split key.
+It contains both the calling side, which runs on the controller (the meta shard's leader), and the handlers, which run
+on the shard's leader. The controller acts on reports that may be out of date, so each handler rechecks that the request
+is safe. A replica is *quarantined* if its rows may be wrong, and its leader then refuses changes.
+
+`controller.shard_map` drives splits and merges. Every attempt has a fencing number, which it first sets in the shard
+with an `ORDER` of `BeginMerge`. An `ORDER` makes the leader commit one command in the shard's log.
+
+- Split: `SURVEY` (by size) or `FORECAST` (by load) chooses the key, and `CUT` commits the `Split`.
+- Merge: `COPY` reads a page of the right shard, and `ABSORB` stores it in the left one, where it is not visible yet.
+  `SEAL` then blocks the right shard's reads and writes, and the remaining changes are copied. Finally an `ORDER` of
+  `Merge` makes the left shard serve the copied keys.
 """
 
 from __future__ import annotations
@@ -68,7 +77,7 @@ ABSORB = ORDER._replace(seconds=PAGE_SECONDS)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
 COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS)
-"""Requests a page of a merge attempt by number. If the last field is true, the shard must be sealed."""
+"""Requests one page of a shard's data for a merge. Takes (shard, attempt, page number, whether it must be sealed)."""
 
 
 class ShardLeaders:
@@ -91,11 +100,11 @@ class ShardLeaders:
         calls.answer(CUT, self._cut)
 
     async def change(self, leader: NodeId, shard: ShardId, members: ConfState, change: ConfChange) -> bool:
-        """Ask the leader to propose a change to `members`. Returns whether it did. After an error that is unknown.
+        """Ask the leader to propose `change`, and return whether the change was proposed.
 
-        The leader declines if the membership has changed since, because two removals that are each safe may be unsafe
-        together. It also declines to remove a replica that it may still need, because the controller's reports may be
-        out of date.
+        If the call fails, the change may still have been proposed. The leader declines if the membership is no longer
+        `members`, because two removals that are each safe may be unsafe together. It also declines to remove a replica
+        that the shard may still need, because the controller's reports may be out of date.
         """
         return await self._calls.to(leader, CHANGE_FROM, (shard, members, change))
 
@@ -107,10 +116,11 @@ class ShardLeaders:
         await self._calls.to(leader, HAND_OVER, (shard, to, forced))
 
     async def spare(self, leader: NodeId, shard: ShardId, node: NodeId) -> int:
-        """Return a log index as of which `node` is not a member. An error means that it is one, or may be.
+        """Ask the leader to confirm that `node` is not a member, so that its leftover replica can be deleted.
 
-        A report is not enough for this. A member that was added since may have acknowledged entries from the leader,
-        and must not lose them.
+        Returns the log index as of which that is true. Raises if the node is, or may be, a member. The controller's
+        reports are not proof: the node may have been added again since, and must not lose entries that it has
+        acknowledged.
         """
         return await self._calls.to(leader, SPARE, (shard, node))
 
@@ -121,9 +131,9 @@ class ShardLeaders:
     # ---- handlers on the leader ------------------------------------------------------------------
 
     def _led(self, shard: ShardId, *, serving: bool = True) -> Replica:
-        """Return the replica if this node leads the shard.
+        """Return the local replica of a shard. Raises ConsensusError unless this node leads the shard.
 
-        With `serving`, it must have applied an entry of its term.
+        With `serving`, the replica must also have applied an entry of its own term.
         """
         replica = self._host.find(shard)
         if replica is None or not (replica.led_term if serving else replica.group.is_leader):
@@ -158,9 +168,9 @@ class ShardLeaders:
         self._led(shard, serving=False).group.hand_over(to)
 
     async def _catch_up(self, asked: tuple[ShardId, int]) -> None:
-        """Wait briefly for the next leader to apply an entry.
+        """On the target of a leadership transfer, wait briefly until the local replica has applied the given index.
 
-        It ignores a transfer until it has applied its promotion.
+        A new voter ignores a leadership transfer until it has applied the entry that made it a voter.
         """
         replica, applied = self._host.find(asked[0]), Signal()
         if replica is not None and replica.machine.when_applied(asked[1], applied.send):
@@ -193,7 +203,10 @@ class ShardLeaders:
         return sample.pieces()
 
     async def _survey(self, shard: ShardId) -> Balance:
-        """Measure the shard's byte distribution from its file sizes, after its bulk loads have become row versions."""
+        """Return the shard's size and its best split key, estimated from its file sizes and a sample of its load.
+
+        It first waits for bulk loads in progress to finish, so that their rows are counted.
+        """
         leader = self._leader(shard)
         sample = await self._sample(leader) if leader.load.requests > LOAD_MIN and not leader.occupied else []
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
@@ -230,9 +243,9 @@ class ShardLeaders:
             state.close()
 
     async def _ready(self, shard: ShardId) -> None:
-        """Check that a split can start.
+        """Raise ConsensusError unless a split can start now, and flush the replica.
 
-        A majority must be nearly caught up, to create the child from their own logs.
+        A majority must be nearly caught up, because each follower creates the child shard by replaying its own log.
         """
         replica = self._led(shard)
         if replica.group.changing_members:
@@ -253,7 +266,12 @@ class ShardLeaders:
             return await self._order((shard, Split(child, at, epoch, self._host.node, replica.led_term, attempt)))
 
     async def _seal(self, asked: tuple[ShardId, int, int]) -> Merge:
-        """Seal a shard, and return the command that merges it into its neighbour at the given epoch."""
+        """Seal the right shard of a merge, and return the `Merge` command for the left shard.
+
+        The command carries the left shard's new epoch, and the state that the left shard inherits: the garbage
+        collection progress (`ledger`), the recently written key ranges (`dirt`), and the stored results of writes that
+        their senders may not have received yet (`receipts`).
+        """
         shard, attempt, epoch = asked
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
@@ -272,7 +290,10 @@ class ShardLeaders:
         )
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
-        """Apply a command, even in a sealed shard, and return the resulting descriptor."""
+        """Commit a split or merge command in the shard's log, and return the resulting descriptor.
+
+        This works in a sealed shard too. Raises ConsensusError if the command is refused.
+        """
         shard, command = asked
         if isinstance(command, Absorb) and command.first:
             command = await sparing_cut_key(command, self._led(shard).machine.engine, self._blocking)
@@ -284,7 +305,9 @@ class ShardLeaders:
             replica.propose(command, partial(settle, done))
             outcome = await done
         elif command.merge_attempt != replica.machine.state.merge_attempt:
-            outcome = Outcome.REFUSED  # the log would reject it too, but only after needlessly ending the tenure
+            # A stale attempt. The log would reject it too, but proposing it would needlessly interrupt this leader's
+            # service.
+            outcome = Outcome.REFUSED
         elif isinstance(command, Seal) and command.sealed == replica.machine.sealed:
             outcome = Outcome.APPLIED
         else:

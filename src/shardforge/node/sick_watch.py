@@ -1,6 +1,8 @@
 """Measures a node's vitals, and acts on the set of sick nodes (docs/internals/sickness.md).
 
-`LinkWatch` drives it. Event loop delay is measured by "naps": short sleeps whose lateness is recorded.
+*Vitals* are the recent latencies of a node's disk, event loop and links. A node is *sick* if it runs, but its vitals
+are much worse than the majority's. `LinkWatch` calls `nap` and `note_trip` during each probe round, and `end_round` at
+its end. A *nap* is a short sleep whose lateness measures the event loop's delay.
 """
 
 from __future__ import annotations
@@ -43,7 +45,10 @@ class SickWatch:
         self.vitals = Vitals()
         self.sick: dict[NodeId, Symptom] = {}
         self.ailing: list[NodeId] = []
-        """The sick nodes, plus unrecovered ones that no longer count because they are excluded, silent or needed."""
+        """The nodes that are sick, or have been sick and have not recovered.
+
+        Such a node drops out of `sick` while it is excluded, unresponsive, or needed for a majority.
+        """
         self.has_slow_link = False
         """Whether a recent probe was slow, so that extra probes are worth their cost."""
         self._services = services
@@ -66,7 +71,7 @@ class SickWatch:
         return "" if symptom is None else f"this node {symptom.verdict}"
 
     def badly_linked(self, others: Mapping[NodeId, Condition]) -> frozenset[NodeId]:
-        """The nodes that should be excluded in preference to others."""
+        """The nodes whose links are poor in general. When a link is cut, they are excluded in preference to others."""
         return badly_linked({**others, self._host.node: self.condition}, self._weights())
 
     # ---- measuring -------------------------------------------------------------------------------

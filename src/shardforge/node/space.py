@@ -28,7 +28,7 @@ STAY_SECONDS = 1.0
 IDLE_SECONDS = 10.0
 """The interval at which log sizes are summed. A shard that has applied nothing during one interval is idle."""
 SMALL_LOG_BYTES = 1 << 20
-"""A log keeps its file allocated up to this size, so truncating it would free nothing."""
+"""The log size below which a log is not truncated. Its file stays allocated up to this size, so nothing is freed."""
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")

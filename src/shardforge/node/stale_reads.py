@@ -1,9 +1,12 @@
 """Serves stale reads at closed timestamps from a node that has a replica of every shard.
 
-The node polls the shard leaders for their closed timestamps, and so knows exactly how stale its results are. Two kinds
-of session share one store and one catalog. *Follower reads* are for sessions that request stale data. While the node
-cannot reach a majority it *stands by*, which means that it gives stale reads to all other new sessions too. Both kinds
-end when the node no longer holds every shard.
+A *closed timestamp* is one at or below which no more commits can occur, so a replica that has applied those commits can
+serve reads at it without its leader. The node polls the shard leaders for their closed timestamps, and so knows exactly
+how stale its results are.
+
+Two kinds of session share one store and one catalog. *Follower reads* are for sessions that request stale data. While
+the node cannot reach a majority it *stands by*, which means that it gives stale reads to all other new sessions too.
+(This is unrelated to a standby cluster.) Both kinds end when the node no longer holds every shard.
 """
 
 from __future__ import annotations
@@ -42,9 +45,12 @@ from shardforge.txn.stale.store import StaleStore, holds_all
 INTERVAL_SECONDS: Final = 0.1
 """The interval at which the leaders are polled while there are readers."""
 IDLE_SECONDS: Final = 0.5
-"""The polling interval without readers. Polling must continue, because it is too late once the majority is lost."""
+"""The polling interval without readers.
+
+Polling continues so that the node already has a closed timestamp if it loses its majority.
+"""
 UNCHANGED_SECONDS: Final = 60.0
-"""The polling interval when there are no writes either. Each poll briefly wakes all idle nodes."""
+"""The polling interval when there are neither readers nor writes. Each poll briefly wakes all idle nodes."""
 
 log = logging.getLogger("shardforge.node")
 

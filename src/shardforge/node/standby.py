@@ -1,4 +1,8 @@
-"""Handles the `shardforge standby` commands, and reports a standby cluster's status and metrics."""
+"""Handles the `shardforge standby` commands, and reports a standby cluster's status and metrics.
+
+A standby cluster applies the commits of a primary cluster from a source that it follows. Its *record* is a row that
+holds that source and its progress. This module only receives the commands, and `Roles` executes them.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,7 @@ class StandbyOperations:
         self._record: Record | None = None
         """The last standby record that was read.
 
-        It cannot be read without waiting while a backup is being committed.
+        The status uses this copy while a backup is being committed, because reading the row would then have to wait.
         """
         calls.answer(FOLLOW, lambda asked: self._carry_out(lambda roles: roles.follow(*asked)))
         calls.answer(RESYNC, lambda asked: self._carry_out(lambda roles: roles.follow(*asked, resync=True)))
@@ -117,7 +121,11 @@ class StandbyOperations:
 
 
 def _halfway(promoted: Entry | None) -> Record:
-    """Describe a standby without a record: a command is between two steps, and only an operator can rerun it."""
+    """Build a placeholder record for a standby that has no stored record.
+
+    That means that a command is between two of its steps. The placeholder's error names the command to rerun, which
+    only an operator can do.
+    """
     last = None if promoted is None else record_in(promoted[1])
     if last is None or last == CALLED_OFF:
         return Record("", error=_HALF_FOLLOWING)

@@ -35,14 +35,17 @@ async def check_boundary(catalog: CatalogStore, at: bytes) -> None:
 
 
 async def _is_within_stored_key(at: bytes, reader: Transaction) -> bool:
-    """Whether a stored key extends all but the boundary's last byte, so that no key is a proper prefix of it."""
+    """Whether a stored key starts with, and is longer than, the boundary minus its last byte.
+
+    The boundary is then safe: no key is a prefix of another key, so no key can be a proper prefix of the boundary.
+    """
     head = at[:-1]
     async with aclosing(reader.scan(head, prefix_end(head), limit=1)) as chunks:
         return any([key.startswith(head) and key != head async for chunk in chunks for key, _ in chunk])
 
 
 def cut_keys(catalog: CatalogStore | None, engine: Outline, span: Span) -> dict[bytes, bytes]:
-    """Map each of a shard's boundaries that extends a key to that key.
+    """Find the boundaries of a shard that consist of a whole key plus more bytes. Returns the key for each of them.
 
     Releases up to 0.6.0 accepted such boundaries.
     """

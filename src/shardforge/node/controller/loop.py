@@ -1,7 +1,12 @@
 """Implements the controller's main loop, which polls every node and moves replicas step by step.
 
-The decisions are made by `cluster.members` (membership) and `cluster.goal` (each shard's next step). This module polls,
-writes rows and proposes. Every round starts from current reports, so any controller can resume interrupted work.
+The controller runs on the meta shard's leader. Each round combines the nodes' latest reports into one view per shard,
+checks the replicas' health, and computes a plan (`cluster.plan`). It then starts leadership transfers, replaces corrupt
+replicas, takes each shard's next membership step (`cluster.goal`), and has nodes create or delete replicas. Every round
+starts from current reports, so any controller can resume interrupted work.
+
+The controller also adds and removes members (`cluster.members`), stores their rows in the meta shard, and sends their
+addresses to all nodes in the *address book*.
 """
 
 from __future__ import annotations
@@ -234,7 +239,7 @@ class ClusterController:
         self._changed.set()
 
     async def admit(self, request: JoinRequest) -> Member:
-        """Add a member. A request with a `run` has been verified at its address. Raises StorageError F0000."""
+        """Add a member. Raises StorageError F0000. If the request has a `run`, the caller has verified its address."""
         async with self._changing:
             member = request.member(self.members, self._clock.wall_us(), self._raiser.needed)
             gone = superseded(self.members, member)
@@ -448,7 +453,10 @@ class ClusterController:
         raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
 
     def _idle_state(self, told: Mapping[NodeId, NodeReport]) -> object:
-        """The inputs of a round other than the time, or None while any work is in progress."""
+        """Return a value that stays the same while a round would have nothing new to do.
+
+        None while work is in progress.
+        """
         if self._host.slumber is None or self.history.moving() or self.history.transfers or self.map.busy:
             return None
         return [essence(one) for one in told.values()], self.sight(), self.members, self._troubles, self.config

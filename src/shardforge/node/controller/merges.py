@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 ROUND_SECONDS = 3.0
 DOUBLINGS_MAX = 8
-"""The limit of the backoff. A pair waits twice as long after each failed merge, which may have copied gigabytes."""
+"""The maximum number of times that the wait before a merge doubles.
+
+It doubles after each failed merge of a pair, because an attempt may have copied gigabytes.
+"""
 
 
 Neighbours = tuple[ShardId, int, ShardId, int]
@@ -75,9 +78,10 @@ class ShardMerger:
             await self.merge(left)
 
     def due(self) -> ShardId | None:
-        """Return the left shard of a pair that has been small for long enough.
+        """Return the left shard of a pair that has been small for long enough to merge, or None if there is no such
+        pair.
 
-        If the merge fails, the pair waits again.
+        The pair's timer restarts, so a failed merge is retried only after another, longer wait.
         """
         controller, config = self._controller, self._controller.config.sharding
         known, now = controller.map.shards, controller.now()

@@ -70,7 +70,10 @@ def overview(
 
 
 def essence(report: NodeReport) -> object:
-    """The part of a report that is constant in an idle cluster. The meta shard has requests and entries even then."""
+    """Return the fields of a report that stay constant in an idle cluster, for detecting that nothing has changed.
+
+    The meta shard's load and log position are omitted, because they change even then.
+    """
     meta = [(one.lead, one.members, one.failure) for one in report.meta_shard]
     shards = report.edition or report.data_shards
     return meta, shards, report.damaged, report.repaired, report.pressure, report.shard_room

@@ -4,8 +4,9 @@
     ->  the node sets its files aside  ->  the planner sees a missing replica, and adds one as usual
 
 A replica that has lost acknowledged data must not vote as if it still had it, so its replacement always joins as a new
-member. Until it is removed it keeps running if it can, because the corrupt file may be rarely read. It is not removed
-while commits would need fewer disks without it: of two corrupt voters, one is rebuilt before the other is removed.
+member. Until it is removed it keeps running if it can, because the corrupt file may be rarely read. A voter is not
+removed while that would shrink the quorum. For example, of two corrupt voters, one is rebuilt before the other is
+removed.
 """
 
 from __future__ import annotations
@@ -56,7 +57,8 @@ class ReplicaReplacer:
     ) -> set[ShardId]:
         """Take the next step for each corrupt replica. `working` lists each shard's functioning replicas.
 
-        Returns the shards that have a corrupt replica, except those to which the planner must first add another voter.
+        Returns the shards that the planner must leave alone in this round: those with a corrupt replica, except any to
+        which the planner must add a voter before the corrupt one can be removed.
         """
         found: dict[ShardId, dict[NodeId, str]] = {}
         for node, shards in damaged.items():

@@ -1,6 +1,7 @@
 """Creates and removes replicas, and changes the membership of their groups, one step at a time.
 
-A step that fails is only logged, because the next round will retry it.
+The controller's loop calls this in every round, with each shard's *goal*: the nodes on which its replicas should be
+(`cluster.goal`). A step that fails is only logged, because the next round will retry it.
 """
 
 from __future__ import annotations
@@ -79,7 +80,10 @@ class ReplicaKeeper:
         await self._calls.to(node, CREATE, [replace(descriptor, voters=())])
 
     async def make_missing(self, sights: Iterable[ShardOverview], holdings: Mapping[NodeId, set[ShardId]]) -> None:
-        """Have members create replicas that they lack because they received the parent shard's state after a split."""
+        """Create an empty replica on each member of a shard that has none. `holdings` lists the shards on each node.
+
+        A member misses a split's child shard if it caught up on the parent from a snapshot taken after the split.
+        """
         for sight in sights:
             for node in sorted(sight.nodes):
                 if node in holdings and sight.descriptor.id not in holdings[node]:
@@ -97,7 +101,8 @@ class ReplicaKeeper:
     ) -> set[ShardId]:
         """Have a node delete the replicas that were removed from their groups, and those of merged shards.
 
-        Returns the shards that no longer need to be waited for. A node may leave even if its disk fails to delete them.
+        Returns the shards that the node now counts as not holding. These include replicas that a disk error kept it
+        from deleting, so that a node with a broken disk can still leave the cluster.
         """
         gone = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
         gone += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]

@@ -1,8 +1,14 @@
 """Executes splits and merges, and keeps the meta shard's rows consistent with the shards' actual state.
 
+The shard map has one row per shard in the meta shard. The controller writes its intention there first, then commits
+commands (capitalized below) in the shards' own logs, and finally records the outcome:
+
     split:  parent: BeginMerge  ->  row: "the child is being split off"  ->  parent: Split  ->  both rows
     merge:  both: BeginMerge  ->  row: "right is merging into left"  ->  left: Absorb, Absorb, ...
             ->  right: Seal  ->  left: Absorb what has changed, Merge  ->  rows
+
+BeginMerge starts an attempt, for a split as well as for a merge. Absorb stores a page of the right shard's data in the
+left shard, Seal blocks the right shard's reads and writes, and Merge makes the copied data visible.
 
 Each attempt has a fencing number, and a shard accepts only the commands of the highest attempt that has begun in it. An
 attempt with an unknown outcome is resolved by sending a higher BeginMerge to the parent or the left shard, after which
@@ -160,7 +166,10 @@ class ShardMap:
         await self._client.locate()
 
     async def write(self, rows: Sequence[ShardRow], gone: Sequence[ShardId] = ()) -> None:
-        """Atomically write `rows` and any missing rows, and delete `gone`. Sticky boundaries stay sticky."""
+        """Atomically write `rows` and any missing rows, and delete `gone`.
+
+        A sticky boundary, which an operator created and automatic merges do not remove, stays sticky.
+        """
         async with self._writing:
             new = {shard.id: row_of(shard) for shard in self.shards if shard.id not in self.rows}
             new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}

@@ -4,7 +4,8 @@ A shard that exceeds the `cluster.size_limit` is split at the midpoint of its by
 (`cluster.work`) is split if the predicted gain is high enough (`cluster.forecast`). `shard_map` executes the split.
 
 A restore announces its rows in advance, so their shard is split while it is still empty and no file has to be
-rewritten. Every node that holds a shard also gets the new one, so each must be able to open its files.
+rewritten. Every node that holds the parent shard also gets the child, so a split requires that all of them are below
+their open file limit.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ AGAIN_SECONDS = 3.0
 """The delay before retrying a shard that could not be split."""
 RETRY_SECONDS = 0.2
 CHANGED_SHARE = 0.1
-"""A shard whose survey led to no split is surveyed again when its size has changed by this fraction."""
+"""The relative change in size after which a shard is surveyed for a split key again, if the last survey found none."""
 BY_HAND_SECONDS = 600.0
 """How long a manual split waits for large transactions."""
 SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
@@ -44,9 +45,13 @@ SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
 BUSY_TICKS = 4
 """A shard is split after it has been overloaded for this many rounds. Each round without overload subtracts one."""
 FIRST_BUSY_TICKS = 15
-"""The higher threshold for a cluster's only data shard. A short burst does not justify cross-shard commits forever."""
+"""Replaces `BUSY_TICKS` for a cluster's only data shard.
+
+It is higher because the first split makes cross-shard commits necessary from then on, which a short burst does not
+justify.
+"""
 AHEAD_AGAIN_SECONDS = 60.0
-"""How long advance splits for a restore are disabled after one fails. Each attempt may delay it by seconds."""
+"""How long splitting ahead of a restore is disabled after a failure. Each attempt may delay the restore by seconds."""
 _ANY_SIZE = 1 << 60
 
 ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds)
@@ -116,7 +121,10 @@ class ShardSplitter:
         return min(limit, controller.config.sharding.max_shard_size)
 
     def merging_limit(self) -> int:
-        """The size that a merged shard must stay far below. Raising the configured size takes effect immediately."""
+        """Return the split threshold that merges compare with: the lower of the current one and its recent minimum.
+
+        The minimum ignores `sharding.max_shard_size`, so raising that setting takes effect immediately.
+        """
         return min(self._size_limit(), self._lowest_limit)
 
     def _first_too_large(self, limit: int) -> ShardOverview | None:
@@ -182,8 +190,8 @@ class ShardSplitter:
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
         """Split a shard manually, at a key or in the middle, and return the new shard.
 
-        It waits for large transactions in the shard. The boundary is sticky. Raises QueryError, ConsensusError, or
-        StorageError 53000 if a node has no room.
+        It waits for large transactions in the shard. The boundary is sticky: automatic merges do not remove it. Raises
+        QueryError, ConsensusError, or StorageError 53000 if a node has no room.
         """
         controller, began = self._controller, self._controller.now()
         while True:

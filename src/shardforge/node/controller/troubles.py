@@ -1,4 +1,8 @@
-"""Holds the controller's view of the cut links and the sick nodes."""
+"""Holds the controller's view of the cut network links and the sick nodes, which run but are unusually slow.
+
+The controller takes a snapshot in every round. It records the changes as cluster events, and treats nodes with hung
+disks as down when it places replicas.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ class Troubles(NamedTuple):
     """A snapshot of the cut links and the sick nodes."""
 
     links: Mapping[Link, bool] = {}
-    """The distrusted links between running nodes, and whether each is cut now."""
+    """The links between running nodes that are cut (True) or were cut recently (False)."""
     sick: Mapping[NodeId, Symptom] = {}
     ailing: Collection[NodeId] = ()
     """The nodes that have been sick, and have not recovered."""

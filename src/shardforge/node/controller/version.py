@@ -1,4 +1,9 @@
-"""Raises the cluster version on the controller, following the rules of `cluster.upgrade`."""
+"""Raises the cluster version on the controller, following the rules of `cluster.upgrade`.
+
+The controller calls `step` in every round. Once all members support a newer version, it proposes that version in the
+address book, which every poll distributes. Each member then *pins* its data directory, so that older releases refuse to
+open it. When all have reported their pins, the controller stores the version in the meta shard and publishes it.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,10 @@ class VersionRaiser:
         self._age = age
         self._proposed_at: Age = (0, 0)
         self._decided = False
-        """Whether the row's write has been attempted. A failed write may have committed, so the pins must then stay."""
+        """Whether writing the new version has been attempted.
+
+        A failed write may still have committed, so the proposal can no longer be withdrawn.
+        """
 
     @property
     def needed(self) -> ClusterVersion:

@@ -1,12 +1,14 @@
 """Announces a node's address to the cluster, and detects that the node has been removed.
 
-The controller polls every member continuously. A node that has just started, or is no longer being polled, announces
-itself to the others. They learn its address, in case it has changed, and respond with the state in its membership row.
-A partition or an election is therefore never mistaken for removal. Members that have no connection to this process may
-consider it superseded, so it also asks them about that (`takeover`).
+The controller (the meta shard's leader) polls every member continuously. A node that has just started, or is no longer
+being polled, announces itself to the others. They learn its address, in case it has changed, and respond with the state
+in its membership row. A partition or an election is therefore never mistaken for removal.
 
-Invariant: a node stops only if its row shows that it has left, a member reports that another process has its id, or it
-is contacted by the cluster whose member it should have been when it founded a second one (`second_cluster`).
+The node also asks the members to which it has no connection whether it is *superseded*: whether a process with a copy
+of its data directory has taken over its id (`takeover`).
+
+Invariant: a node stops only in three cases. Its row shows that it has left, a member reports that another process has
+its id, or it has mistakenly founded a second cluster and the original cluster contacts it (`second_cluster`).
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Implements the cluster's side of joining. A member that receives a join request forwards it to the controller.
 
+The controller (the meta shard's leader) checks that the new node has *proved* that it knows the cluster key or has
+presented a certificate. It then dials the node's address to verify it, commits the member's row, and responds with the
+node's id, the members' addresses and the key.
+
 Invariant: only the controller admits a node, by committing its row on a majority. A retried request gets the same id.
 
 Invariant: a node without the key or a certificate is admitted only while all nodes are on loopback, no role has a
@@ -86,7 +90,8 @@ class AdmissionService:
             raise _key_needed(request)  # the controller may have a different configuration, or an older release
         before = self._keyring.key
         admission = await self._peering.calls.to_controller(JOIN, request)
-        # Do not send a secret in the clear that the node has already proved. During a rotation it needs the second one.
+        # Omit the secret if the node has proved that it knows it, to avoid sending it in the clear. During a key
+        # rotation the node needs the second secret, so nothing is omitted.
         if standing is TrustLevel.PROVEN and admission.key.accepted == before.accepted == (before.secret,):
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
@@ -95,7 +100,7 @@ class AdmissionService:
         """Whether this node's configuration or address book requires authentication. If not, the caller is local."""
         addresses = (request.address, *(address for _, address in self._peering.book.nodes))
         is_local = not is_exposed(self._sessions.config.cluster) and not beyond_loopback(addresses)
-        # Unknown without an instance.
+        # The access rules are unknown until this node has a SQL instance.
         distrusts = self._sessions.instance is not None and not self._sessions.trusts(LOOPBACK)
         return not is_local or self._security.tls_required or distrusts
 
@@ -149,7 +154,10 @@ class AdmissionService:
 
 
 def _on_host_of(first: str, further: str) -> str:
-    """Fix the address of a machine's further process, which knows only loopback if it listens on a wildcard."""
+    """Return the address of an additional process of this machine, using the host of the machine's first process.
+
+    This replaces only a loopback host, which is all that a process knows if it listens on a wildcard address.
+    """
     host, _ = split_address(first)
     if beyond_loopback([further]) or is_loopback(host) or is_wildcard(host):
         return further

@@ -1,7 +1,11 @@
 """Decides at startup whether a node is already a member, joins, waits for an invitation, or founds a cluster.
 
-A node whose disk is empty, or records it as the only voter, would serve on its own. It therefore first listens for
-members that dial its address, which they do twice per second while a node is missing.
+A node with an identity on its disk keeps it. An empty node waits for an invitation if it is configured to. Otherwise it
+probes its *seeds*, the configured addresses of other nodes, and joins their cluster or founds one (`discovery`).
+
+A node whose disk is empty, or records it as the only voter, would serve on its own. That is wrong if the disk was wiped
+or is an old copy. Such a node therefore first listens for members that dial its address, which they do twice per second
+while a node is missing, and joins their cluster instead.
 """
 
 from __future__ import annotations
@@ -76,9 +80,10 @@ class Arrival:
         return pack(self._presence([] if is_hidden else self._seeds))
 
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
-        """Return the node's identity.
+        """Return the node's identity, joining or founding a cluster if necessary. Raises DatabaseError.
 
-        `listening_since` is None if no member can have dialled it. Raises DatabaseError.
+        `known` is the identity on its disk. `listening_since` is when its address was opened, or None if no member can
+        have dialled it.
         """
         local, seeds = self._local, self._seeds
         if local.machine is not None:

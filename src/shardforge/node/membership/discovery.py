@@ -45,10 +45,10 @@ async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presen
 
 
 async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
-    """Wait until there are members to join, or this node should found the cluster.
+    """Probe the seed addresses until there are members to join, or this node should found the cluster.
 
-    A node that is in its own seed list waits indefinitely. Raises NetworkError if any other node times out, or if all
-    the other seeds reject this one.
+    A node that is in its own seed list waits indefinitely. A node that is not in the list raises NetworkError after
+    `JOIN_SECONDS`. Either kind raises if all the other seeds reject it.
     """
     deadline, told = clock.monotonic_ns() + JOIN_SECONDS * 1e9, ""
     while True:

@@ -1,5 +1,8 @@
 """Loads a node's identity from its data directory, or obtains one by founding or joining a cluster.
 
+The identity consists of the node's id and its cluster's id and name. `Node` calls `open` first. If that finds no
+identity, `arrival` decides between `found` and `join`, both of which persist the new identity and the cluster key.
+
 Invariant: a node's identity comes from its data directory, regardless of the configuration and the seeds. The directory
 stays locked for as long as the node runs.
 """
@@ -149,7 +152,7 @@ class LocalIdentity:
         self._show(self.network.cluster_id)
 
     async def keep_record(self, record: Record) -> None:
-        """Persist the claim record. Raises StorageError."""
+        """Persist the record of which process may use this node id (`cluster.claims`). Raises StorageError."""
         await self.blocking.run(lambda: write_record(self.disk, record))
 
     async def _open_known(self) -> NodeIdentity | None:
@@ -280,7 +283,8 @@ class LocalIdentity:
         folder = Path(cluster.data_directory)
         place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
         token = self._uuid()
-        if (wanted or cluster.node_name) and self._path is not None:  # any other node can simply take the next id
+        # Only a node with a fixed id or name must reuse its token after a restart.
+        if (wanted or cluster.node_name) and self._path is not None:
             token = kept_token(self._files, folder, token, address)
         request = JoinRequest(
             token, address, __version__, wanted, *place, takes_key=True, run=network.claims.run, name=cluster.node_name

@@ -54,7 +54,7 @@ class Invitation(msgspec.Struct, frozen=True, array_like=True):
 
 
 INVITE: Final = Method("join.invite", Invitation, NodeId, 30.0, since=ClusterVersion.V0_7)
-"""It is never sent to a member, so it need not wait for the cluster version."""
+"""Sends an invitation. The recipient is never a member, so the call need not wait for cluster version 0.7."""
 
 log = logging.getLogger("shardforge.cluster")
 

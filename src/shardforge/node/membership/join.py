@@ -46,7 +46,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     proven: bool = False
     """Whether it has proved the key or presented a certificate. The member that receives the request sets this."""
     run: str = ""
-    """The id that it returns to `WHO`, with which the controller verifies that it is reachable at its address."""
+    """The new node's random process id. The controller checks that `WHO` at `address` returns the same id."""
     name: str = ""
 
     def member(self, members: Sequence[Member], now_us: int, needed: ClusterVersion) -> Member:

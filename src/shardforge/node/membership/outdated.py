@@ -24,8 +24,8 @@ _THROUGH_PREVIOUS: Final = f"Run release {OLDEST.label} on all nodes until the c
 async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *, holds_version: bool) -> None:
     """Raise StorageError F0000 if an outdated directory must not be upgraded.
 
-    The new format rules out a downgrade, so it is refused while an older node is running or the operator holds the
-    version. An older node that does not respond now is rejected later, when it connects.
+    The new format rules out a downgrade, so the upgrade is refused while a node of an older release is running, or
+    `cluster.hold_version` is set. An older node that does not respond now is rejected later, when it connects.
     """
     found = f'the cluster of data directory "{directory.path}" has a version before {OLDEST.label}'
     if holds_version:

@@ -16,8 +16,10 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class OwnAddress:
-    """The first of: `advertise_address`, its entry in `join`, `bind_address`, or its source address toward
-    other nodes.
+    """A callable that returns this node's address.
+
+    It uses the first of these that is known and usable: `advertise_address`, the node's own entry in `join`,
+    `bind_address` unless it is a wildcard, or the source address of its route to other nodes.
     """
 
     def __init__(self, config: ClusterConfig, machine: NodeId | None) -> None:

@@ -1,4 +1,9 @@
-"""Reads and writes a node's claim record (`cluster.claims`), and defines the error of a superseded node."""
+"""Reads and writes a node's claim record, and defines the error of a superseded node.
+
+A *claim* is a fencing number that increases each time a moved or copied data directory takes over a node id
+(`cluster.claims`). The process with the lower claim is then *superseded*. The record in the data directory holds this
+node's claim, the known claims of the other nodes, and where and with which files the node last ran.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,8 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
         return directory.record
     try:
         found = directory.read_claims()
-    except DamageError as error:  # members resend their claims, and reject this node if it had its own
+    # The other members resend their claims. If this node had a claim of its own, they now reject it.
+    except DamageError as error:
         log.warning("the claims to the nodes' ids are lost: %s", error)
         return Record()
     if not found or found.get("cluster_id") != directory.identity.cluster_id:
@@ -88,7 +94,10 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
 
 
 def is_copy(files: str, recorded: str) -> bool:
-    """Whether a directory was copied file by file. A reboot or remount also changes the id, but not its inode part."""
+    """Whether two results of `name_of_files` show that the directory was copied file by file.
+
+    Only the inode part is compared, because a reboot or remount changes the rest of the id too.
+    """
     return bool(files and recorded) and files.rpartition("/")[2] != recorded.rpartition("/")[2]
 
 

@@ -1,10 +1,16 @@
 """Exchanges the histories of the members' disks, and reacts to a rollback (docs/internals/rollbacks.md).
 
-    a history lacks what a peer remembers  ->  Raft messages to and from that node are dropped  ->  it gets floors
-    it had already voted for a log shorter than a local one  ->  that replica stops  ->  the shard is quarantined
+A disk that is restored from a snapshot forgets votes and acknowledged entries. To detect that, each node persists and
+publishes a *history*: its recent *runs* (process lifetimes), each with a counter that grows while it writes. A change
+other than the counter is called *news*. `cluster.history` has the rules.
 
-`cluster.history` has the rules, and `takeover` computes the floors. "News" is any change of a history other than its
-counter.
+1. If a node's history lacks something that a peer remembers, its disk was rolled back. Raft messages to and from that
+   node are dropped until `takeover` has computed its *floors*: for each shard, an upper bound on what it may have voted
+   for or acknowledged.
+2. The node may vote before the rollback is detected. It therefore publishes its votes, as *ballots*, until all members
+   have seen its run.
+3. A replica whose log is longer than the one that such a ballot voted for stops, and publishes a *conflict*. The shard
+   is then *quarantined*, because it may have lost commits.
 
 Invariant: a peer reads all of this node's news before any later Raft message, because the news is prepended to every
 frame until the peer acknowledges it. A healthy node therefore never waits for the exchange.
@@ -40,7 +46,7 @@ from shardforge.versions import ClusterVersion
 Histories = Mapping[NodeId, History]
 
 ROUND_SECONDS: Final = 1.0
-"""A node persists its counter in one round, and its peers persist it in their next one."""
+"""The interval between saves. A node persists its counter in one round, and its peers persist it in their next one."""
 SINCE: Final = ClusterVersion.V0_7
 _HISTORIES: Final = msgspec.msgpack.Decoder(dict[NodeId, History])
 
@@ -218,8 +224,8 @@ class RollbackWatch:
             return True
         raft = replica.group.raft
         if kind is MessageKind.HEARTBEAT and message.commit > raft.log.last_index:
-            # The replica would be rebuilt as corrupt. Floors are cheaper, so first let the leader's node check for a
-            # rollback.
+            # Processing this heartbeat would mark the replica as corrupt and rebuild it. Floors are cheaper, so drop
+            # the heartbeat until the leader's node has seen this node's history, and so has checked it for a rollback.
             return message.sender in self._host.peers.informed or not self._host.gate.allows(SINCE)
         if kind is MessageKind.VOTE and raft.log.is_up_to_date(message.index, message.log_term):
             self._note_vote(shard, (message.log_term, message.index))
@@ -250,7 +256,7 @@ class RollbackWatch:
             self._wake()
 
     def _judge(self, voter: NodeId, ballot: Ballot) -> None:
-        """Stop the local replica if the voter would have rejected that vote had it still had this log's entries."""
+        """Stop the local replica if a rolled-back voter voted for a log that lacks some of this replica's entries."""
         replica = self._host.find(ballot.shard)
         if replica is not None and _end_of(replica) > ballot.last:
             replica.fail(

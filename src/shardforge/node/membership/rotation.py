@@ -1,6 +1,7 @@
-"""Handles an operator's request to rotate the cluster key.
+"""Handles an operator's request to rotate the cluster key, the shared secret of the members.
 
-It stores the first step of the rotation. The keyring's job performs the rest.
+A rotation has three numbered steps (`cluster.key`). This module stores the first one on the controller, and the
+keyring's job performs the rest. The operator's command polls until the last step, its *goal*, has reached all members.
 """
 
 from __future__ import annotations

@@ -45,7 +45,8 @@ class ForeignCalls:
         self._network = network
         self._peering = peering
         self._clock = clock
-        # A node without a configured key or certificate can check only that the caller would be its superuser anyway.
+        # Without a configured key or certificate, callers cannot authenticate. Believe those that the access rules
+        # would trust as this node's superuser anyway.
         self._least = TrustLevel.PROVEN if security.cluster_key_file or security.tls_ca else TrustLevel.TRUSTED
         self._founder = claimant.has_founded
         self._has_founded_here = claimant.has_founded and not claimant.has_moved

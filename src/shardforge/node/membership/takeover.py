@@ -1,10 +1,17 @@
 """Decides whether this process may act as its node: it resumes, takes over the id, or stops permanently.
 
-    a start at a new address, or on copied files  ->  no other process responds  ->  the witnesses accept a new claim
-    ->  their accounts yield the floors  ->  the replicas start
+A data directory can be copied, and two processes must never vote as the same node. A process that starts at its last
+address with its original files simply resumes. One that starts at a new address, or on copied files, takes over:
+
+1. It waits until no other process has responded as this node for `SILENCE_SECONDS`.
+2. It picks a higher *claim*, the fencing number for its id, and has the other members (its *witnesses*) persist it.
+   From then on they reject the previous process, which is *superseded*.
+3. Each witness responds with a *testimony*, which includes an *account* of the Raft progress of each of its replicas.
+4. From the accounts it computes *floors*: for each shard, an upper bound on what the previous process may have voted
+   for or acknowledged. It persists them, and starts its replicas.
 
 A process whose disk was rolled back in place needs no new claim. It gets its floors once a peer has detected the
-rollback. `cluster.claims` defines the terms and the rules, and docs/internals/identity.md explains them.
+rollback. `cluster.claims` defines the rules, and docs/internals/identity.md explains them.
 
 Invariant: a process that does not hold its id starts no replica, and has no connection as a member.
 """
@@ -48,7 +55,7 @@ from shardforge.shard.host.floors import raise_term, renew_promise
 from shardforge.shard.host.host import Host
 
 SILENCE_SECONDS: Final = 4.0
-"""How long the old address must be silent before a takeover. It exceeds the original's lease on the roster."""
+"""How long the old address must be silent before a takeover. By then the original process's lease has expired."""
 PAUSE_SECONDS: Final = 0.25
 
 log = logging.getLogger("shardforge.cluster")
@@ -114,7 +121,7 @@ class Claimant:
             testimonies = await self._look_round()
             if not (self._is_at_home or (self._same_files and self._awaited(testimonies))):
                 return False
-            self._use_addresses(testimonies)  # the original files need not wait for a witness that is down
+            self._use_addresses(testimonies)  # a process on the original files need not wait for a witness that is down
         self._hold()
         return True
 
@@ -209,7 +216,10 @@ class Claimant:
         return group is not None and (index <= group.commit_index or group.raft.log.matches(index, term))
 
     def _use_addresses(self, testimonies: dict[str, Testimony]) -> None:
-        """Adopt the witnesses' addresses. Those that do not hold their ids announce theirs when they take over."""
+        """Adopt the addresses at which the witnesses responded.
+
+        A witness that does not hold its own id yet is skipped. It announces its address when it takes over.
+        """
         members = dict(self._peering.book.nodes)
         for address, one in testimonies.items():
             if one.holds and one.witness in members:

@@ -1,4 +1,10 @@
-"""Responds as a witness to a process that inquires about its own id or takes it over (`cluster.claims`)."""
+"""Responds as a witness to a process that inquires about its own node id or takes it over (`cluster.claims`).
+
+A process whose data directory was moved or copied consults the other members, its *witnesses*, before it acts as its
+node. For a plain inquiry, the witness checks whether a *rival* process still responds as that node. For a takeover, it
+persists the process's *claim*, a fencing number, and rejects lower claims from then on. On request, the response
+includes an *account* of the Raft progress of each local replica.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +23,7 @@ from shardforge.server.peer.endpoint import Endpoint
 from shardforge.shard.host.host import Host
 
 INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2)
-"""This is called by address, because neither side may hold its id yet."""
+"""Queries a witness. It is sent to an address instead of a node id, because neither side may hold its id yet."""
 
 
 async def who_answers(network: Endpoint, address: str, node: NodeId) -> Presence | None:
