@@ -68,7 +68,7 @@ class Record(msgspec.Struct, frozen=True):
     histories: Mapping[NodeId, History] = {}
     """The disk histories of all members. They require cluster version 0.7."""
     founded: bool = False
-    """Whether the node founded its cluster. Its identity shows that only until it gives up a shard."""
+    """Whether the node founded its cluster. `NodeIdentity.founder` is cleared once the node gives up a shard."""
     born_us: int = 0
     """When the node founded or joined its cluster, by its own clock. 0 if unknown."""
     born_at: str = ""
@@ -145,7 +145,10 @@ def runs_elsewhere(node: NodeId, address: str) -> str:
 
 
 def lost_commits(node: NodeId, own: Iterable[Account], testimonies: Collection[Testimony]) -> str:
-    """The reason to stop a copy that lacks commits of a shard whose only voter it is, since it would elect itself."""
+    """Return the reason to stop if this copy is a shard's only voter but lacks some of its commits, otherwise "".
+
+    Such a copy would elect itself, and the commits would be lost.
+    """
     ends = {one.shard: one.last[1] for one in own if voters_of(one.members) == {node}}
     for account in (account for one in testimonies for account in one.accounts):
         if account.applied > ends.get(account.shard, account.applied):
@@ -160,12 +163,12 @@ def awaited(
     members: Collection[NodeId],
     observers: Collection[NodeId] = (),
 ) -> set[NodeId]:
-    """The witnesses that must still respond before a takeover. `members` comes from the process's own disk.
+    """Return the witnesses that must still respond before a takeover. `members` comes from the process's own disk.
 
-    Every voter of the node's shards is required, because one that has not seen the claim could form a majority with the
-    original. The original may also have joined a shard that only silent members know about, so the silent members must
-    be too few to make up such a shard. At least one witness is always required, unless the node is the cluster's only
-    voter.
+    Every voter of the node's shards is required, because a voter that has not seen the claim could form a majority with
+    the original process. The original may also have joined a shard whose other voters have all not responded. If enough
+    members are missing to make that possible, they are required too. At least one witness is always required, unless
+    the node is the cluster's only voter.
     """
     groups = _groups(own, testimonies)
     if not testimonies and groups.get(META_SHARD, ConfState()).voters != (node,):

@@ -1,9 +1,9 @@
 """Chooses the nodes that keep serving during a partial network partition.
 
-Processes on the roster call each other, the controller and the shard leaders, so all serving nodes must be able to
-reach each other in both directions. The remaining nodes are *excluded*: they have no sessions and lead no shards, but
-keep their replicas and their votes. Each choice starts from the previous one, and ends the sessions of as few nodes as
-possible.
+Serving nodes call each other, the controller and the shard leaders, so all of them must be able to reach each other in
+both directions: they form a clique in the graph of working links. The remaining nodes are *excluded*: they have no
+sessions and lead no shards, but keep their replicas and their votes. The controller chooses again whenever the links
+change. Each choice starts from the previous one, and ends the sessions of as few nodes as possible.
 
 PURE. Source: Bron and Kerbosch, for the maximal cliques of a graph.
 """
@@ -36,8 +36,8 @@ def excluded_nodes(
 ) -> Nodes:
     """Return the nodes that must not serve. `meta` lists the meta shard's voters, and `before` is the previous result.
 
-    A link on probation counts as cut, unless no majority can serve without it. The `badly_linked` nodes are excluded in
-    preference to others.
+    A link on probation (recently cut, but working again) counts as cut, unless no majority can serve without it. The
+    `badly_linked` nodes, whose links are poor in general, are excluded in preference to others.
     """
     voting = links.running.difference(observers)
 

@@ -1,8 +1,8 @@
 """Predicts the gain of splitting a shard at a given key (a "cut"). PURE.
 
 The gain is the leader's current work divided by the work of the busier leader after the split. A commit that spans the
-cut costs more than before: its smaller part is first written as intents, and both leaders receive extra calls. A cut
-that divides most transactions therefore gains nothing, however evenly it divides the keys.
+cut costs more than before: its smaller part is first written as intents (provisional writes), and both leaders receive
+extra calls. A cut that divides most transactions therefore gains nothing, however evenly it divides the keys.
 
 A gain counts only if both the older and the newer half of the sample show it. That rules out monotonically increasing
 keys.

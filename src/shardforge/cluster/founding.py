@@ -30,7 +30,9 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     controller: NodeId = NodeId(0)
     members: list[NodeId] = []
     claim: int = 0
-    """Its claim to the node's id (`claims.py`)."""
+    """Its fencing number for the node id, which increases when a moved data directory takes the id over
+    (`claims.py`).
+    """
     takes_invitations: bool = False
     born_us: int = 0
     """When it founded or joined its cluster. 0 if that happened under an earlier release."""
@@ -73,12 +75,16 @@ def has_outgrown(other: Presence, cluster_id: str, node: NodeId, known: Collecti
 
 
 def is_second_cluster(caller: Presence, founder: bool, born_us: int, *, is_alone: bool) -> bool:
-    """Whether this node founded its own cluster at the address of a member of the caller's cluster.
+    """Whether this node mistakenly founded its own cluster at the address of a member of the caller's cluster.
 
-    `founder` means that the node founded its cluster at its current address. A recovered node is not a founder, so lost
-    nodes cannot stop it. The original cluster's founder is older than all members of the second cluster, so they never
-    stop it. A cluster that has grown yields only to a caller with a majority, because any other caller may be a
-    leftover node of a destroyed cluster.
+    Three conditions must hold:
+
+    - This node founded its cluster at its current address (`founder`). A node that `shardforge recover` rebuilt is not
+      a founder, so returning lost nodes cannot stop it.
+    - The caller is older than this node. The original cluster's founder is older than all members of the second
+      cluster, so they never stop it.
+    - This node's cluster has never grown (`is_alone`), or the caller's cluster has a controller. A caller without one
+      may be a leftover node of a destroyed cluster.
     """
     is_alive = bool(caller.controller and caller.born_us)
     return founder and caller.born_us < born_us and (is_alone or is_alive)

@@ -125,9 +125,9 @@ def _change_of_voters(members: ConfState, goal: Goal) -> ConfChange:
 
 
 def _caught_up(match: int, last: int) -> bool:
-    """Whether a learner can be promoted.
+    """Whether a learner is close enough to the end of the log to be promoted.
 
-    An empty one cannot, because it may need a large snapshot despite a short log.
+    A learner that has acknowledged nothing is not, even if the log is short, because it may need a large snapshot.
     """
     return match >= last or (match > 0 and match + CAUGHT_UP_ENTRIES >= last)
 

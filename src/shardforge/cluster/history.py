@@ -2,7 +2,11 @@
 
 A *run* is the lifetime of one process on the disk. Its counter increases about once per second while logs are written.
 Every node stores the recent runs of every member. A disk that lacks a run or a count that a peer remembers has been
-rolled back. The node then needs new floors (`claims.py`). See docs/internals/rollbacks.md.
+rolled back, for example to a snapshot, and may have forgotten votes and acknowledged entries.
+
+The node must then not vote until it has new *floors*: upper bounds on what it may have forgotten (`claims.py`). It may
+vote before the rollback is detected, so its history also lists its early votes (`Ballot`). Peers check them for lost
+commits (`Conflict`). See docs/internals/rollbacks.md.
 
 Invariant: a node publishes a run or a count only after it is durable, so a crash never looks like a rollback.
 """
@@ -52,7 +56,7 @@ class Conflict(NamedTuple):
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):
-    """The known history of one node's disk. Other nodes set only `lost`."""
+    """The known history of one node's disk. That node sets all fields, except that its peers can also raise `lost`."""
 
     runs: tuple[Run, ...] = ()
     ballots: tuple[Ballot, ...] = ()

@@ -4,7 +4,8 @@ The first controller that supports keys stores one in the meta shard and distrib
 *required* once all members hold it. A running cluster can therefore adopt a key during an upgrade without losing a
 member.
 
-A rotation has three steps. Each starts only when all members have stored the previous one:
+To *prove* a secret is to authenticate with it. A rotation has three steps. Each starts only when all members have
+stored the previous one:
 
     step      members prove    and also accept
     3n        old
@@ -94,9 +95,9 @@ def advanced(key: ClusterKey) -> ClusterKey:
 
 
 def rotation_goal(key: ClusterKey) -> int:
-    """The final step of the next rotation.
+    """Return the step at which a newly requested rotation will end.
 
-    One in progress does not count, since a former member may know its secret.
+    The new rotation starts after any that is in progress, because a former member may know that one's secret.
     """
     return key.step + -key.step % ROTATION_STEPS + ROTATION_STEPS
 

@@ -1,15 +1,20 @@
 """Chooses the leadership transfers that drain and balance nodes.
 
-A leader that is about to lose its vote first transfers to a responsive voter that stays. If the cluster has only one
-data shard, the controller leads it. If it has several, a reserved process leads none that another voter can lead.
+The controller (the meta shard's leader) calls `transfers_of` in each round. The first rule that applies to a shard
+wins:
 
-A shard's "user" is the node that sends most of its requests, and becomes the leader if it is less busy than the current
-one. The remaining shards are balanced by weight (`work.py`). A transfer is made between nodes that differ by more than
-the tolerance band, if it narrows their gap by more than the weight transferred. If the two nodes share no shard, a
-chain of intermediate nodes each passes one leadership along.
+1. A leader that is about to lose its vote transfers to a responsive voter that stays.
+2. If the cluster has only one data shard, the controller leads it.
+3. A *reserved* process, which a large machine keeps free for the controller's work, leads no data shard that another
+   voter can lead.
+4. A shard's *user*, the node that sends most of its requests, becomes the leader if it is less busy than the current
+   one.
+5. The remaining shards are balanced by weight, which is roughly their request rate (`work.py`). A transfer is made
+   between nodes that differ by more than the tolerance band, if it narrows their gap by more than the weight
+   transferred. If the two nodes share no shard, a chain of intermediate nodes each passes one leadership along.
 
 A leader that has not responded recently is left alone: either the controller has stalled, or Raft will elect another.
-The meta shard's leader is the controller, and is changed only when it must give up its vote.
+The meta shard's leader is changed only by the first rule.
 
 PURE. Source: augmenting paths, as in bipartite matching.
 """
@@ -88,7 +93,7 @@ def transfers_of(
 
 
 class _Scales:
-    """Tracks the weight that each carrier (`View.carriers`) leads while transfers are being chosen."""
+    """Tracks the weight that each unreserved node (`View.carriers`) leads while transfers are being chosen."""
 
     def __init__(self, view: View, shards: Sequence[ShardState]) -> None:
         self.made: list[Transfer] = []

@@ -5,6 +5,9 @@ nodes relay it while it shows a problem. A round counts against a link only if n
 the other node is known to have completed a new round. A stalled node completes no rounds, so a stall is never mistaken
 for a cut.
 
+A cut link that works again is *on probation* for a while (`probation.py`). Both cut links and links on probation are
+*distrusted*, and messages take a *detour* through other nodes instead.
+
 PURE: time is measured in rounds, and no clock is read. Source: the heartbeat counters of gossip failure detectors.
 """
 
@@ -49,7 +52,7 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     distrusted: list[NodeId] = []
     """The nodes whose links are cut or on probation."""
     ended: int = 0
-    """The incarnation of its process, if that has stopped serving because the node is excluded."""
+    """The roster entry (incarnation) that the controller should remove because its node is excluded, or 0."""
     condition: Condition | None = None
 
     @property
@@ -97,7 +100,10 @@ class LinkTable:
     """One node's own links, and the newest report of each running node."""
 
     def __init__(self, node: NodeId, first_round: int) -> None:
-        """`first_round` should exceed the rounds of the node's earlier runs, or peers ignore it until those expire."""
+        """`first_round` should exceed the node's round numbers from before a restart.
+
+        Otherwise peers ignore its reports until the old ones expire.
+        """
         self.own = LinkReport(node, first_round)
         self.reports: dict[NodeId, LinkReport] = {}
         self._records: dict[NodeId, _Record] = {}

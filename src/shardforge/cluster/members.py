@@ -94,7 +94,10 @@ def machine_count(members: Iterable[Member]) -> int:
 
 
 def machines_ever(members: Collection[Member]) -> int:
-    """The peak number of machines in the cluster. It is unhealthy with fewer copies than it had at that size."""
+    """The peak number of machines in the cluster.
+
+    The health check expects as many copies of each shard as the cluster could hold at that size.
+    """
     staying = machine_count(member for member in members if member.state == ACTIVE)
     return max([staying, *(member.left_of for member in members)])
 
@@ -117,10 +120,10 @@ def further(members: Iterable[Member], machine: NodeId) -> list[Member]:
 
 
 def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
-    """The members that a new process replaces. It has their process number, so their directory must be gone.
+    """Return the members that a new process replaces: those on its machine that have the same process number.
 
-    They are drained like any node, so one that has a shard's only replica remains a member until its directory is
-    restored.
+    The new process would have reused their directory, so that directory must be gone. They are drained like any node,
+    so one that has a shard's only replica remains a member until its directory is restored.
     """
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]

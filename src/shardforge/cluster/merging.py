@@ -20,7 +20,7 @@ SMALL_SHARE = 0.25
 QUIET_SHARE = 0.5
 """Shards are quiet enough to merge below this fraction of the load that can trigger a split."""
 IDLE_SHARE = 0.1
-"""Below this fraction of that load, a shard does not relieve its neighbour, however loaded the neighbour is."""
+"""A shard below this fraction of the split-triggering load can be merged however loaded its neighbour is."""
 ROOM_TIMES = 2
 """The left shard's disks need this many times the right shard's size free, for its log and compactions."""
 

@@ -10,7 +10,7 @@ Two nodes share the domains in the common prefix of their lists, and a node with
 losing a widest domain costs as few votes as possible, and a majority only if that is unavoidable.
 
 An existing voter stays unless its node is leaving, or is down and can be replaced. Crowding alone never removes a voter
-here. It is fixed by moves (`rebalance.py`), a few at a time, because a change of tags affects all shards at once.
+here. Moves (`rebalance.py`) reduce crowding, a few at a time, because a change of tags affects all shards at once.
 
 Invariant: no goal reduces the number of disks that must acknowledge a commit, unless the operator shrinks the cluster
 (`View.fewest_voters`). A shard therefore has an even number of voters while one of its machines is missing. `goal.py`
@@ -179,9 +179,10 @@ class View:
         return max(usual, min(self.fewest_voters(shard), len(self._firsts)))
 
     def fewest_voters(self, shard: ShardState) -> int:
-        """The fewest voters whose quorum is as large as the shard's current one: two for three, and four for five.
+        """Return the fewest voters that the shard may shrink to without a smaller quorum.
 
-        An operator can go below that by lowering the factor, or by removing a running machine without replacing it.
+        That is two if it has three voters, and four if it has five. An operator can go below that by lowering the
+        factor, or by removing a running machine without replacing it.
         """
         machines = {self.machine_of(NodeId(node)) for node in shard.members.voters}
         promised = max(self._promised, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
@@ -207,9 +208,9 @@ class View:
         return self._further.get(node, node)
 
     def homes(self, shard: ShardState) -> frozenset[NodeId]:
-        """The nodes that may vote in a shard.
+        """Return the nodes that may vote in a shard.
 
-        Further processes need the meta shard to join and leave, so cannot hold it.
+        Only a machine's first process can hold the meta shard, because the others need that shard to join and to leave.
         """
         return self._firsts if shard.id == META_SHARD else self.able
 
@@ -309,11 +310,11 @@ def choose(
 def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: Move | None = None) -> Goal:
     """Compute one shard's goal. `held` has the bytes on each node after all changes in progress have finished.
 
-    `move` is honored only while the shard has all its voters without it. A voter that is down keeps its vote until it
-    can be replaced, because fewer voters would tolerate fewer failures, but only while the voters that are up outnumber
-    those that are down. Even a leaving voter keeps its vote if commits would need fewer disks without it.
-
-    A shard whose voters are all down gets an empty goal, because only they have its data.
+    - `move` is honored only while the shard has all its voters, not counting the move's target.
+    - A voter that is down keeps its vote until it can be replaced, because fewer voters would tolerate fewer failures.
+      This applies only while the voters that are up outnumber those that are down.
+    - Even a leaving voter keeps its vote if the quorum would be smaller without it.
+    - A shard whose voters are all down gets an empty goal, because only they have its data.
     """
     members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)

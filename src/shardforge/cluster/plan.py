@@ -1,5 +1,8 @@
 """Plans one controller round for all shards: which replicas move, and which leaderships are transferred.
 
+The controller calls `plan_of` once per round. It computes a *goal* for each misplaced shard, the set of nodes on which
+its replicas should be (`placement.py`). It then chooses balancing moves, and finally leadership transfers.
+
 Repairs take priority over balancing moves, starting with the shards that have the fewest voters left. At most
 `moves_max` shards copy a replica at a time, for any reason. Copies in progress continue, and the others wait. Changes
 that copy no data (promotions, removals) never wait.
@@ -36,7 +39,7 @@ Its request rate falls when a replica arrives on its readers' node, but would ri
 TRANSFER_SECONDS = 2.0
 """A transfer has failed if the reports do not show it within this timeout."""
 QUICK_SECONDS = 5.0
-"""A small shard moves within this time."""
+"""The expected duration of a small shard's move. Leader balancing waits this long after a move for load starts."""
 MOVE_SECONDS = 900.0
 """A move is abandoned when its copy has made no progress for this long."""
 

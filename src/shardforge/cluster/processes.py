@@ -18,7 +18,8 @@ from shardforge.config.values import is_wildcard
 RESERVING_PROCESSES = 6
 """A machine with at least this many processes reserves its first one for the controller's work.
 
-All processes wait for the timestamps that it allocates or fetches. A smaller machine cannot spare a core for that.
+All processes wait for the timestamps that the first one allocates or fetches. A smaller machine cannot spare a core for
+that.
 """
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
@@ -34,7 +35,7 @@ def divided(config: Config, count: int) -> Config:
     config = apportioned(config)
     columns = config.columns.memory
     memory = max((config.cluster.memory - columns) // count, MIB) + columns
-    # "auto" would resolve to fewer with the divided memory.
+    # Fix the process count, because "auto" would resolve to fewer processes with the divided memory.
     cluster = replace(config.cluster, memory=memory, processes=count)
     storage = replace(
         config.storage,

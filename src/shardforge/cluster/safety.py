@@ -87,7 +87,10 @@ class Outlook:
         return f"the controller has not heard from node {machine} yet" if unheard else ""
 
     def _is_done_without(self, machine: NodeId) -> bool:
-        """Whether the machine is excluded, but every shard has a reachable leader that reports its voters."""
+        """Whether the status is complete although a cut link has excluded the machine from serving.
+
+        It is complete if every shard has a reachable leader, because the leaders report the voters.
+        """
         excluded = self._is_known and machine in self._nodes and bool(self._nodes[machine]["excluded"])
         return excluded and all(shard["leader"] and self._answers(shard["leader"]) for shard in self._shards)
 

@@ -29,7 +29,7 @@ SYNC_MS: Final = 100
 PAUSE_MS: Final = 8
 CORE_WAIT_MS: Final = 400
 ROUND_TRIP_MS: Final = 40
-"""Below these four limits a measurement is harmless, however much better the other nodes are."""
+"""Below each of these four limits, the measurement is harmless, however much better the other nodes are."""
 SUSPECT_TRIP_MS: Final = ROUND_TRIP_MS // 4
 
 
@@ -140,7 +140,10 @@ class Diagnosis:
 def sick_nodes(
     conditions: Mapping[NodeId, Condition], weights: Weights, excluded: Collection[NodeId]
 ) -> dict[NodeId, Symptom]:
-    """The nodes that must not lead any shard. Symptoms count only while a majority remains without those nodes."""
+    """Return the sick nodes, which must not lead any shard, with their symptoms.
+
+    Nodes with symptoms are taken most severe first, and only as long as the remaining nodes form a majority.
+    """
     able = (conditions.keys() & weights.keys()).difference(excluded)
     spare = sum(weights[node] for node in able) - sum(weights.values()) // 2
     symptoms = {node: symptom for node in able if (symptom := conditions[node].symptom) is not None}

@@ -28,7 +28,7 @@ def size_limit(view: View, shards: Sequence[ShardState], configured: int, disks:
     """The limit in bytes. `shards` lists all shards, or none if some are unknown. `disks` has the known disk sizes."""
     bounds = [total // DISK_PARTS for node, total in disks.items() if node in view.able]
     data = [shard for shard in shards if shard.id != META_SHARD]
-    # Including dead ones, or a failure would merge shards.
+    # Count dead machines too, or a failure would raise the limit and cause merges.
     machines = len({view.machine_of(node) for node in view.able})
     if data and machines > (copies := view.copies_wanted(data[0])):
         bounds.append(sum(shard.size_bytes for shard in data) * copies // machines // SHARE_PARTS)

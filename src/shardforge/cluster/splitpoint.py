@@ -1,8 +1,12 @@
 """Chooses a split key that divides a shard's bytes about evenly. `forecast` accounts for its load.
 
-A boundary is the shortest prefix of the first key above it that no key below it shares, so it is never a row's own key.
-Rows with the same shard key stay together if possible: `g/` keys are split between two shard key hashes, unless one
-shard key has grown so large that no such boundary is near the middle.
+A `Survey` reads the shard's keys in order and collects candidate boundaries, and `choose` picks one near the middle.
+The boundary between two adjacent keys is the shortest prefix of the upper key that is greater than the lower key, so
+it is never a row's own key.
+
+Keys of hash-sharded tables start with `g/` and the hash of their shard key, and keys of range-sharded tables with `r/`
+and the table number. Rows with the same shard key stay together if possible: `g/` keys are split between two hashes,
+unless one shard key has grown so large that no such boundary is near the middle.
 
 PURE. Source: the suffix truncation of B-trees (Bayer and Unterauer, Prefix B-trees, 1977), for the boundaries.
 """

@@ -105,7 +105,7 @@ def document(
     links: Mapping[Link, bool] | None = None,
     backups: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Build the status document. For `links`, see `Connectivity.faults`."""
+    """Build the status document. `links` maps each troubled link to whether it is cut now, or only was recently."""
     links = links or {}
     alive = {node.member.id for node in nodes if node.alive}
     staying = machine_count(node.member for node in nodes if node.member.state == ACTIVE)

@@ -21,7 +21,10 @@ PAUSE_ROUNDS: Final = 12
 """A longer window for pauses, because a process that pauses repeatedly may run normally for some rounds in between."""
 RECENT_ROUNDS: Final = 4
 QUICKEST_ROUNDS: Final = 3
-"""A window so short that all its samples are from after a change by the time the change is detected."""
+"""The window for the fastest probes.
+
+It is short, so that by the time a slowdown is detected, the window has no sample from before the slowdown.
+"""
 MS_A_READ_BYTE: Final = 10 / 4096
 """The time allowed per byte read. Even a healthy disk may have to seek for each page."""
 SILENT_ROUNDS: Final = 3
@@ -37,7 +40,10 @@ class Vitals(msgspec.Struct, frozen=True, array_like=True):
     sync: int = 0
     """The duration of the longest log sync, including one that is still in progress."""
     lag: int = 0
-    """How long a message waits for the event loop, for any reason. It explains other vitals, so single stalls count."""
+    """How long a message waits for the event loop, for any reason.
+
+    The worst sample is included here, because this value is used to discount the other vitals.
+    """
     pause: int = 0
     """The part of the lag in which the process was not running, reading a disk or waiting for a core."""
     work: int = 0

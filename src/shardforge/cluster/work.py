@@ -5,7 +5,8 @@ shard's weight also includes a fraction of all the others, because its leader al
 
 Small shards are placed by load alone, and so are heavily loaded shards while any process is busy. The rest are placed
 by size (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves. Neither moves a shard to a
-reserved process (`View.reserved`), which holds data only if the cluster has a single data shard.
+*reserved* process (`View.reserved`), which a large machine keeps free for the controller's work. Such a process holds
+data only if the cluster has a single data shard. The processes over which data is spread are called *carriers*.
 
 PURE.
 """
@@ -36,12 +37,16 @@ FULL = 0.85
 IDLE_CORES_MIN = 2.0
 """The total idle time, in cores, that the other processes need for a split: for a second leader and its clients."""
 BUSY_LOAD_MIN = 250.0
-"""A lower request rate uses at most about a tenth of a leader's time, so a split would not relieve it.
+"""The request rate below which a shard is not split for a saturated leader.
 
-If such a process is busy, it is serving its own clients or waiting for a core on an overloaded machine.
+A lower rate uses at most about a tenth of the leader's time, so a split would not help. If that process is busy, it is
+serving its own clients or waiting for a core on an overloaded machine.
 """
 OWN_SHARE = 0.75
-"""If more of a shard's requests come from the leader's own clients, moving a part away would only add messages."""
+"""A shard is not split for a saturated leader if this fraction of its requests comes from the leader's own clients.
+
+Moving a part of it away would only add messages.
+"""
 
 
 def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
@@ -52,7 +57,10 @@ def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
 
 
 def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None:
-    """Return the cluster's only data shard and the controller, where its leader gets timestamps without a message."""
+    """Return the only data shard and the controller's node, or None if the cluster has several data shards.
+
+    That shard should be led by the controller, where its leader gets timestamps without a message.
+    """
     if len(shards) != 2:
         return None
     meta, data = sorted(shards, key=lambda shard: shard.id)
@@ -126,7 +134,10 @@ def work_moves(
     balance: Balance,
     room: int,
 ) -> list[Move]:
-    """Choose at most `room` moves of `free` shards that balance the weight that each node votes for and so can lead."""
+    """Choose at most `room` moves of `free` shards that balance the total weight of each node's voting replicas.
+
+    A node can lead only the shards in which it votes, so this is what allows the leaders to be balanced.
+    """
     weight = weights(shards)
     work = _voted_for(view, shards, goals)
     offers: dict[NodeId, list[ShardState]] = {node: [] for node in work}
