@@ -3,7 +3,9 @@
 A candidate's own vote, like any other, counts only once it is durable. A leadership transfer skips the pre-vote and
 overrides the followers' lease promises, which is safe because the leader has already given up its lease.
 
-To "stand" is to campaign for election. A voter on a sick node "abstains": it still votes, but avoids campaigning.
+A "promise" is a follower's commitment not to vote or campaign for some time after it hears from the leader. To "stand"
+is to campaign for election. A voter "hurries" if it campaigns early because its connection to the leader broke. A voter
+on a sick (unusually slow) node "abstains": it still votes, but avoids campaigning.
 
 Source: thesis sections 3.4, 3.10, 4.2.3, 9.6; etcd-io/raft.
 """
@@ -147,8 +149,9 @@ def on_vote_request(raft: Raft, message: Message) -> None:
 def _refusal(raft: Raft, answer: MessageKind, to: int) -> Message:
     """Build a vote rejection. A node that is no longer a voter includes its last committed entry.
 
-    Otherwise a remaining voter that missed the commit of a membership change, and has a shorter log than the removed
-    voters, would request their votes forever: they reject it, and cannot campaign themselves. (raft-rs does the same.)
+    The entry lets a candidate learn that a membership change was committed. Otherwise a candidate that missed that
+    commit, and has a shorter log than the removed voters, would request their votes forever. They would reject it, and
+    cannot campaign themselves. (raft-rs does the same.)
     """
     index = log_term = 0
     if raft.id not in raft.tracker.configuration.voters:

@@ -1,6 +1,11 @@
 """Holds the measurements of node health and link latency that influence elections and leases.
 
-The host may update the measurements at any time. Safety does not depend on their accuracy.
+A *promise* is a follower's commitment not to vote or campaign for some time after it hears from the leader. The
+promises of a quorum give the leader its lease. A follower extends its promise to a distant leader, whose lease would
+otherwise expire while the messages are in transit.
+
+The host, which embeds the Raft members, may update the measurements at any time. Safety does not depend on their
+accuracy.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ class PeerConditions:
         self._gate = gate or VersionGate()
         self._rest_of_timeout_us = rest_of_timeout_us
         self.sick: frozenset[int] = frozenset()
-        """The nodes that abstain: they still vote, but leave the leadership to other nodes."""
+        """The unusually slow nodes. They still vote, but leave the leadership to other nodes."""
         self.round_trip_ticks = 0
         """The round-trip time to a quorum, or 0 if it is negligible."""
         self.longer_us: dict[int, int] = {}

@@ -1,5 +1,7 @@
 """Defines `RawNode`, the interface through which a host drives the Raft core.
 
+The *host* is the code that embeds a Raft member, and does its I/O. It runs this loop:
+
     node.propose(data) / node.step(message) / node.tick()
     while node.has_ready():
         ready = node.ready()
@@ -7,10 +9,11 @@
         write ready.storage_append, durably if `must_sync` or it has responses;  then node.stored(it) -> send
         apply ready.storage_apply.entries, in order;                              then node.applied(it)
 
-The host must process appends in the order of their `Ready`s, and likewise applies. It may take the next `Ready` before
-they finish. A storage-append without responses need not be made durable. If `async_storage_writes` is off, the host
-handles the entries, hard state, snapshot and committed entries of the `Ready` directly, makes them durable before it
-sends the messages, and then calls `advance`.
+The host must process appends in the order of their `Ready`s, and must also apply entries in that order. It may take the
+next `Ready` before either finishes. A storage-append without responses need not be made durable.
+
+If `async_storage_writes` is off, the host handles the entries, hard state, snapshot and committed entries of the
+`Ready` directly, makes them durable before it sends the messages, and then calls `advance`.
 
 The initial voters of a group start with a membership and a log whose base index is above 0. A new member has neither,
 and therefore receives both in a snapshot. The host must report the outcome of every snapshot message
@@ -143,7 +146,11 @@ class RawNode:
         return membership.apply_conf_change(self.raft, entry)
 
     def campaign(self) -> bool:
-        """Start an election now. Returns False if this node is the leader, is ineligible, or is bound by a promise."""
+        """Start an election now.
+
+        Returns False if this node is the leader, is ineligible, or has promised not to campaign during the leader's
+        lease.
+        """
         return election.stand(self.raft)
 
     def suspect_leader(self) -> None:

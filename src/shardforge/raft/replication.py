@@ -111,7 +111,8 @@ def advance_commit(raft: Raft) -> bool:
 def _tells_at_once(raft: Raft) -> bool:
     """Whether commit index updates are sent immediately instead of being batched.
 
-    They are during a membership change, because a removed member receives nothing once the leader has applied it.
+    They are immediate during a membership change, because a removed member receives nothing once the leader has applied
+    its removal.
     """
     return not raft.config.told_every_us or raft.pending_conf_index > raft.log.applied
 

@@ -3,7 +3,8 @@
 A sleeping member does not tick. Instead of heartbeats for each sleeping group, the hosts exchange a single node-level
 heartbeat (a "beat") and its response (an "echo") per pair of nodes.
 
-Invariant: a sleeping follower processes no message or tick until `wake_follower` has renewed its promise.
+Invariant: a sleeping follower processes no message or tick until `wake_follower` has renewed its promise not to vote or
+campaign, on which the leader's lease relies.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def place_in_line(raft: Raft, group: int) -> int:
 
 
 def stand_in_line(raft: Raft, group: int) -> None:
-    """Suspect the leader.
+    """Schedule an early campaign because the leader seems lost, delayed according to `place_in_line`.
 
     The logs of a sleeping group are equal, so campaigning in a fixed order avoids split votes.
     """
