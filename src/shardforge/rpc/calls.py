@@ -1,8 +1,9 @@
-"""Implements calls to a node by its id, and to the controller.
+"""Implements calls to a node by its id, and to the controller (the meta shard's leader).
 
 If the destination is the calling node, the handler runs locally without using the network.
 
     SPLIT = Method("shard.split", tuple[int, bytes], ShardId, seconds=60.0)
+
     calls.answer(SPLIT, handler)             every node handles it; `handler` receives the tuple and returns the id
     calls.serve(SPLIT, handler)              the controller handles it; other nodes forward the call
     await calls.to(node, SPLIT, (3, b""))

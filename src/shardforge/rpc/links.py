@@ -2,6 +2,9 @@
 
 A link has one numbered batch in flight, which it retransmits until it is acknowledged. The receiver ignores batch
 numbers that it has already seen. Users of a link therefore need not handle lost, reordered or duplicate messages.
+
+A process is addressed by its *incarnation*, its number on the roster of live processes. A link closes, and its queued
+messages are dropped, when the other process leaves the roster.
 """
 
 from __future__ import annotations

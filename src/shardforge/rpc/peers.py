@@ -2,6 +2,9 @@
 
 A process may die after it commits a change but before it announces it. A dead process therefore stays in the group
 until this process has caught up on its commits.
+
+Processes are identified by their *incarnation*, their number on the controller's *roster* of live processes. A process
+is dead once it has left the roster.
 """
 
 from __future__ import annotations
@@ -52,7 +55,10 @@ class PeerGroup:
             listener(incarnation)
 
     async def ask[A, R](self, method: Method[A, R], argument: A) -> dict[int, R]:
-        """Call every other live process and return the responses. A process not yet in the group is not serving yet."""
+        """Call every other live process in the group, and return the responses.
+
+        A process that is not in the group yet can be skipped, because it is not serving yet.
+        """
         return await self.membership.calls.everywhere(method, argument, self.others)
 
     async def tell[A](self, method: Method[A, None], argument: A) -> None:

@@ -1,6 +1,8 @@
-"""Implements calls between the processes on the roster.
+"""Implements calls between the processes on the roster, the controller's list of live processes.
 
-A process is addressed by its incarnation, so its successor on the same node is a different destination.
+A process gets a new *incarnation* number each time it joins the roster, and is addressed by that number. Its successor
+on the same node is therefore a different destination. `to_process` calls one process, `gather` calls all others once,
+and `everywhere` retries until each of them has responded or died.
 
 Invariant: a handler runs only while both its own process and the caller are on the callee's copy of the roster.
 """
@@ -91,7 +93,10 @@ class ProcessCalls(Caller):
         self._gate = gate
         self._tasks = tasks
         self.unanswered: Counter[NodeId] = Counter()
-        """How often each node has failed to respond to `gather`. A view uses this to detect that it is incomplete."""
+        """How often each node has failed to respond to `gather`.
+
+        A system view uses this to detect incomplete results.
+        """
 
     def answer[A, R](self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
         """Register a handler for a method.

@@ -24,7 +24,7 @@ class Respondent(Protocol):
 
     @property
     def membership(self) -> Process | None:
-        """None if the process is not on a roster, and so has no peers to query."""
+        """The process's entry on the roster of live processes. None if it has no entry, and so no peers to query."""
         ...
 
     @property
