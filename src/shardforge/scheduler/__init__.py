@@ -6,8 +6,9 @@ nodes and the simulator all use. `budget` and `metering` enforce the process's m
 an owner, and `jobs` runs recurring background work. The other modules provide containers that can be traversed, copied
 and freed incrementally.
 
-Invariant: work yields only at points where all shared state is consistent. Work under `run_or_decline` never yields. It
-is aborted with `DeclinedError` instead.
+Invariant: work yields only at points where all shared state is consistent. Work under `run_or_decline` never yields: if
+it would have to, it is aborted with `DeclinedError`.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may preempt code that this package calls, since it runs the work that yields
+# This package runs the work that yields, so the server's preemption timer may interrupt its callees.
+CALLS_MAY_YIELD = True

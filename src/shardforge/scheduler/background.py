@@ -1,6 +1,8 @@
 """Throttles background work while the process is serving clients.
 
-Time slices share the CPU equally. That is right for statements, but no client is waiting for background work.
+The scheduler's time slices share the CPU equally. That is right for statements, but no client is waiting for background
+work. `Background` therefore measures how long each step of the work runs, and sleeps in proportion if statements have
+run recently.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Accounts for a process's memory in a single budget that all consumers share.
 
-Caches, transactions, the columnar copy, vector indexes and workers each have their own limit. Statements get the
-remainder, because a statement can spill to temporary files or wait. Large transactions start streaming earlier when
-memory is low. Vector indexes take priority over the columnar copy, which still works with less memory, whereas an index
-does not.
+Caches, transactions, the columnar copy, vector indexes and workers each have their own limit, and register a function
+that reports their usage. Statements get the remainder, because a statement can spill to temporary files or wait. *Room*
+means the bytes that can still be allocated.
+
+When memory is low, large transactions start sending their writes to the shards earlier. Vector indexes take priority
+over the columnar copy, which still works with less memory, whereas an index does not.
 """
 
 from __future__ import annotations
@@ -43,9 +45,9 @@ class Budget:
         self.statements = 0
         """The bytes of all statements and cursors."""
         self.measured_room = sys.maxsize
-        """The measured free memory of the process while `metering` watches statements.
+        """The free memory of the process, as measured by `metering` while it watches statements.
 
-        Accounting alone does not cover the size of values.
+        It is needed because the accounted bytes do not include the size of values.
         """
         self.given_back = Signal()
 
@@ -77,9 +79,9 @@ class Budget:
         return min(self.room, self.measured_room)
 
     def room_beside_statements(self, used: int) -> int:
-        """The most that a consumer holding `used` bytes should add.
+        """Return the most that a consumer which already holds `used` bytes should add.
 
-        It may displace statements, down to their eighth.
+        The consumer may take memory that statements use, except for their guaranteed eighth of the limit.
         """
         least = self.limit // LEAST_PART
         return max(self.free + self.statements - least, least - used)

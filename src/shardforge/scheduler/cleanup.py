@@ -1,8 +1,8 @@
 """Provides helpers that await cleanup after work has finished or failed.
 
-Compiled code must not await while it handles an exception. mypyc stores that exception in state that all coroutines
-share, so a later re-raise may raise another coroutine's exception, or none. Compiled code calls these helpers instead,
-which are interpreted.
+Code that mypyc compiles must not await while it handles an exception. mypyc stores the current exception in state that
+all coroutines share, so a later re-raise may raise another coroutine's exception, or find no exception at all. Compiled
+code calls these helpers instead, which are not compiled.
 """
 
 from __future__ import annotations

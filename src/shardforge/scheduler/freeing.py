@@ -1,4 +1,8 @@
-"""Frees large containers about a millisecond at a time. CPython would free each in one uninterruptible call."""
+"""Frees large containers about a millisecond at a time. CPython would free each in one uninterruptible call.
+
+The scheduler (`slices`) advances these generators by one step per time slice. `freed_rows` empties a list from its end.
+`freed_trees` takes nested objects apart, using a list of the objects that are still to be freed.
+"""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 80_000, small=8)
 """The maximum number of keys in an unpartitioned dictionary. CPython would resize it at 87,382."""
 PARTS: Final = 256
 SLOTS: Final = 16_381
-"""A prime, because the hash of an integer is the integer."""
+"""The number of hash slots. It is a prime, because an integer is its own hash, and regular keys must still spread."""
 ENTRY_BYTES: Final = 50
 """The approximate memory that a dictionary uses per key."""
 OWNERS: Final = bytes(int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOTS))
@@ -68,7 +68,10 @@ class PartitionedDict[K, V](MutableMapping[K, V]):
 
 
 def roomy[K, V](table: MutableMapping[K, V]) -> MutableMapping[K, V]:
-    """Return a table to which a few thousand keys can be added quickly: this one, or a partitioned, reordered copy."""
+    """Return a table to which a few thousand keys can be added without a long resize.
+
+    That is `table` itself, or a partitioned copy if it is a large `dict`. The copy does not preserve insertion order.
+    """
     return PartitionedDict(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
 
 

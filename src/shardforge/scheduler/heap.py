@@ -1,4 +1,8 @@
-"""Returns freed memory to the operating system. By itself, glibc releases only the top of a heap."""
+"""Returns freed memory to the operating system. By itself, glibc releases only the top of a heap.
+
+To *trim* is to call `malloc_trim`, which releases the other free pages too. A background job checks the resident size
+periodically, and trims after it has grown or heavy work has run.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,10 @@ def resident_bytes() -> int:
 
 @cache
 def _sizes_file(_process: int) -> int:
-    """The file stays open, because statements read it at every step. A forked process opens its own."""
+    """Return a cached descriptor of /proc/self/statm, which statements read at every step.
+
+    The process id is the cache key, so that a forked process opens its own descriptor.
+    """
     return os.open("/proc/self/statm", os.O_RDONLY)
 
 

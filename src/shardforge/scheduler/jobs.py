@@ -43,7 +43,11 @@ log = logging.getLogger("shardforge.jobs")
 
 
 class Lifetime(enum.StrEnum):
-    """The scope whose end stops a job at the latest."""
+    """The scope whose end stops a job at the latest.
+
+    An incarnation is one period in which the controller lists the process as alive. `CONTROLLER` lasts while this node
+    leads the meta shard, and a tenure is one period in which it leads a given shard.
+    """
 
     PROCESS = "process"
     INCARNATION = "incarnation"
@@ -72,7 +76,10 @@ class Job:
     end: Callable[[], Awaitable[object]] | None = None
     """Releases what the rounds have set up, when the job ends."""
     stop_owner: Callable[[], object] | None = None
-    """For a job that is not safe to retry: called after a bug, or after any error if the job has no trigger."""
+    """For a job that is not safe to retry: a callback that stops the job's owner.
+
+    It is called after a bug, or after any error if the job has no trigger. The job then ends.
+    """
     subject: int = 0
     """Distinguishes jobs with the same name, for example by shard."""
     is_urgent: bool = False

@@ -1,8 +1,12 @@
 """Measures the memory that statements use, and aborts one with 53200 before the process exceeds its limit.
 
-Memory accounts track the rows of operators. Values cannot be tracked that way, because they grow in too much different
-code: aggregates, functions and variables. However, only one statement runs at a time, so any growth of the process
-during a statement's step can be attributed to that statement.
+Memory accounts track the rows of operators. Values cannot be tracked that way, because too much different code creates
+them: aggregates, functions and variables. However, only one statement runs at a time, so any growth of the process
+during a statement's *step* (from one wait or yield to the next) can be attributed to that statement.
+
+Once the process is above half its limit, the meter *watches* a statement: it reads the resident size before and after
+every step. If a statement has grown and there is no room for it to grow as much again, it waits for memory to be freed.
+It is aborted if that does not help.
 
     result = await metered(statement)
     make_room(size)                        # before a single large allocation
@@ -45,13 +49,16 @@ class RefusedError(asyncio.CancelledError):
     def __init__(self, budget: Budget, *, may_be_handled: bool) -> None:
         super().__init__()
         self.may_be_handled = may_be_handled
-        """Whether an exception handler may resume the statement. One that ignores the error must not grow forever."""
+        """Whether an exception handler in the statement may catch the error.
+
+        False once the process is above its limit, so that a handler that ignores the error cannot make it grow forever.
+        """
         self._budget = budget
 
     def handled(self) -> QueryError:
-        """Convert this to the error for a handler inside the statement.
+        """Return the out-of-memory error for an exception handler inside the statement.
 
-        A later cancellation is then not out-of-memory.
+        This also clears the statement's refused flag, so that a later cancellation is not reported as out-of-memory.
         """
         if _meter is not None and _meter.running is not None:
             _meter.running.is_refused = False
@@ -84,7 +91,11 @@ class Meter:
         return self.budget.measured_room
 
     def settle(self) -> None:
-        """Record that no more memory will be freed. Even above its limit, a process grants statements their minimum."""
+        """Record that waiting will free no more memory.
+
+        If the process is still above its limit, this size becomes the baseline, above which statements get their
+        minimum share.
+        """
         self._settled = self._least if self._least > self.budget.limit else 0
 
     def forget(self, statement: _Metered[Any]) -> None:
@@ -180,7 +191,7 @@ class _Metered[T]:
         while polls < SETTLED_POLLS and loop.time() < end:
             await unpatched.sleep(POLL_SECONDS)
             waiting = [one for one in meter.watched if one.wanted]
-            if self is max(waiting, key=_need):  # one waiter trims for all
+            if self is max(waiting, key=_need):  # only the largest waiter trims the heap, on behalf of all
                 await asyncio.to_thread(trim)
             room = meter.room()
             if room >= self.wanted:

@@ -1,8 +1,12 @@
 """Implements the scheduler, which runs long work in time slices and lets other tasks run between them.
 
-A preemptible coroutine runs on its own stack (a greenlet). At a yield point it switches back to the event loop, and it
-is resumed after other tasks have run. It is never suspended anywhere else, unless the server's alarm
-(`adapters/alarm.py`) injects a yield point.
+A preemptible coroutine runs on its own stack (a greenlet), so it can be suspended in the middle of synchronous code.
+When it reaches a yield point after its slice has ended, it switches back to the event loop and joins a queue of long
+work. It is resumed after other tasks have run. It is never suspended anywhere else, unless the server's preemption
+timer (the "alarm", `adapters/alarm.py`) injects a yield point.
+
+Fast paths use `run_or_decline` instead. They never yield, and are *declined* (aborted with `DeclinedError`) if they
+would have to.
 
 A server measures slices by the real clock. Other programs and the simulator count clock reads instead
 (`counted_clock`), so that the same work always switches at the same points.
@@ -75,7 +79,7 @@ class _Preemptible(Coroutine[Any, Any, Any]):
 
     def send(self, value: Any) -> Any:
         """Resume the coroutine."""
-        # A task would throw this in, but a flow does not.
+        # An asyncio task would throw the cancellation in by itself, but `server/pgwire/flow.py` does not use a task.
         if self._next_slice is not None and self._next_slice.cancelled():
             return self.throw(asyncio.CancelledError())
         stack, self._stopped = self._stopped, None
@@ -242,7 +246,10 @@ class Scheduler:
             self.watch()
 
     def run_to_end[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """Call a function with side effects inside `run_or_decline`, which must no longer be declined."""
+        """Call a function with declining disabled.
+
+        Work under `run_or_decline` uses this once it starts to have effects.
+        """
         before, self._declines = self._declines, False
         try:
             return function(*args)

@@ -1,6 +1,7 @@
 """Provides tasks with owners, and waiting primitives that also work outside asyncio tasks.
 
-Flows (`server/pgwire/flow.py`) step coroutines without a task, so they cannot use asyncio's timeouts.
+Client connections (`server/pgwire/flow.py`) step their coroutines without a task, so they cannot use asyncio's
+timeouts.
 
 A task belongs either to a `Tasks` group or to the caller of `spawn`. In both cases a bug that ends the task is logged
 immediately. For recurring work, use `jobs`.
@@ -34,7 +35,8 @@ async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
 async def shielded[T](future: asyncio.Future[T]) -> T:
     """Await a future without propagating a cancellation to it.
 
-    After a cancellation, `asyncio.shield` would log the future's error, even an expected one that quotes a row.
+    This replaces `asyncio.shield`, which logs the future's error after a cancellation, even an expected error whose
+    message quotes a row.
     """
     if not future.done():
         await asyncio.wait([future])
@@ -104,7 +106,7 @@ async def _awaited[T](work: Awaitable[T]) -> T:
 
 
 def _report_unless_io(task: asyncio.Task[Any]) -> None:
-    """An OSError is not a bug here, because the caller may be waiting to handle it."""
+    """Log the error that ended a task. An OSError does not count as a bug, because the task's owner may handle it."""
     if not task.cancelled() and isinstance(task.exception(), OSError):
         log.info('the task "%s" has ended: %s', task.get_name(), task.exception())
     else:
