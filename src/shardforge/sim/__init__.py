@@ -8,8 +8,8 @@ seeds, each of which chooses its own limits and `options`.
 Invariants:
 - The same program, seed and options give the same run. Nothing may depend on real time or on unseeded randomness.
 - A run fails if the history is invalid, a node logs an internal error, the cluster does not recover, or replicas
-  differ. It also fails if a lock, pending commit, intent or commit record is left behind, or if READ COMMITTED gets
-  40001 although no lock reclaim was missed.
+  differ. It also fails if any transaction state (locks, uncommitted writes, commit records) is left behind, or if READ
+  COMMITTED gets 40001 although no process has lost its locks.
 """
 
-CALLS_MAY_YIELD = True  # its callees can be preempted, because it acts as the clients
+CALLS_MAY_YIELD = True  # this package acts as the clients, so its callees can be preempted

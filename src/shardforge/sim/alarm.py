@@ -1,6 +1,7 @@
-"""Simulates the server's preemption alarm, using a seeded count of function calls instead of a timer.
+"""Simulates the server's alarm, the timer that preempts long statements, with a seeded count of function calls.
 
-The count depends on the build and on what the process has cached, so such a run is reproducible only in a new process.
+A profile hook counts the calls, and forces a yield when the count runs out. The count depends on the build and on what
+the process has cached, so a run with this alarm is reproducible only in a new process.
 """
 
 from __future__ import annotations
@@ -42,5 +43,6 @@ class CountingAlarm:
                 self._stops[frame.f_globals["__name__"]] += 1
                 sys.setprofile(None)
                 scheduler.ends = -inf
-                # Otherwise no other work would be counted until this resumes.
+                # Keep profiling enabled while this hook is suspended, or no other work would be counted until it
+                # resumes.
                 sys.call_tracing(scheduler.yield_point, ())

@@ -25,9 +25,10 @@ TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """The maximum time that a client waits for a paused node before it tries another."""
 EXCUSE_SECONDS = 1.0
-"""The grace period for a 40001 after a missed lock reclaim.
+"""The grace period during which a 40001 is still accepted after a process has lost its locks.
 
-A missed reclaim is counted before its log entry is applied, and also revokes the locks granted in between.
+A process loses its locks if it misses a *lock reclaim*, a leader's request to report the locks that it holds. The miss
+is counted before its log entry is applied, and that entry also revokes the locks granted in between.
 """
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 AT_HOME = 0.8
@@ -88,7 +89,7 @@ class Client:
         self.last_error = ""
         self.random = world.random
         self.answers: Counter[str] = Counter()
-        """The number of attempts by outcome. "followed" counts the reads served by a follower."""
+        """The number of attempts by outcome. The key "followed" counts the reads that a follower served."""
         self.unexpected: list[str] = []
         """Errors that no client should ever receive."""
         self.time = world.time
@@ -96,7 +97,7 @@ class Client:
         self._world = world
         self._nodes = nodes
         self._counted = deque([(0.0, 0)])
-        """The time of each recent attempt, with the count of events until then that can justify a 40001."""
+        """For each recent attempt: its time, and the number of events until then that can justify a 40001."""
         self._kept: list[tuple[SimNode, Driver]] = []
 
     def rank(self) -> int:

@@ -1,4 +1,8 @@
-"""Injects temporary clock jumps, on one node that the others outvote or on enough nodes to mislead the cluster."""
+"""Injects temporary jumps of the nodes' wall clocks.
+
+Either one clock jumps, which the other nodes can outvote, or possibly enough clocks jump that the cluster's time
+becomes wrong. In the second case, `TrueTime` suspends its checks until the cluster has recovered the true time.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from shardforge.sim.world import World
 
 JUMPS_US = (120_000_000, 2 * 86_400_000_000)
 SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
-"""After all nodes restart, their stored state cannot reveal that a clock is behind by such a small amount."""
+"""Additional jump sizes, too small for the nodes' stored state to reveal a slow clock after all of them restart."""
 ONE_CLOCK = 0.7
 TOGETHER = 0.6
 """The probability that several clocks jump by the same amount."""

@@ -101,7 +101,10 @@ class Clones:
 
 
 def has_caught_up(node: SimNode) -> bool:
-    """Whether all replicas of a running node have reached their floors (the most they may have acknowledged before)."""
+    """Whether each replica of a running node has reached its floor.
+
+    After a takeover or rollback, the floor is an upper bound on the entries that the node may have acknowledged before.
+    """
     assert node.host is not None, "running"
     floors = node.host.floors
     return all(has_reached(one.group.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)

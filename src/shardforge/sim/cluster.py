@@ -67,18 +67,21 @@ DOWN_AFTER_SECONDS = 3
 DRIFT_MAX = 0.01
 FLUSH_ENTRIES = 15
 LOG_ENTRIES_MAX = 30
-"""Small enough that a node needs a snapshot after a brief outage."""
+"""The log length limit. It is small enough that a node needs a snapshot after a brief outage."""
 PIECE_BYTES = 512
-"""Small enough that a snapshot has many chunks, and can be interrupted between them."""
+"""The snapshot chunk size. It is small, so that a transfer has many chunks and can be interrupted between them."""
 SCRUB_RATE = 5000
-"""High enough to scrub each replica every few seconds, but low enough that clients also hit corruption."""
+"""The rate of background corruption checks.
+
+It is high enough to check each replica every few seconds, but low enough that clients also hit corruption.
+"""
 GC_RETENTION_SECONDS = 2
 MAX_STALENESS_MS = 1500
 COLUMNS_ROWS_MIN = 2
 COLUMNS_WAIT_MS = 200
 """With RocksDB, even small tables get a columnar copy, which also uses threads and real files."""
 SHARD_BYTES_MAX = 1 << 30
-"""Large enough that shards split only on command."""
+"""The split threshold. It is large enough that shards split only on command."""
 SHARD_LOAD_MAX = 0
 SETTINGS = Settings(Balance(threshold=0.2, slack_bytes=500), moves_max=2)
 """The imbalance tolerance is small enough that replicas move occasionally."""
@@ -366,7 +369,7 @@ class SimNode:
 
     @property
     def record(self) -> Record:
-        """The identity claims stored on the node's disk."""
+        """The node's claim record (`cluster.claims`), which detects copied and rolled-back disks."""
         return read_record(self.disk.directory)
 
     def session(self, instance: Instance | None = None) -> Session:
@@ -464,7 +467,7 @@ class SimNode:
     async def cleared_up(self) -> None:
         """Wait for the tasks of crashed processes to end.
 
-        They cannot reach the disk or the network, so they time out.
+        Those tasks cannot reach the disk or the network, so their calls time out.
         """
         if self._dying:
             await asyncio.wait(self._dying)

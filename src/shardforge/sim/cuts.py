@@ -1,7 +1,9 @@
 """Cuts individual links in a simulated cluster, and checks that the cluster makes progress while they are cut.
 
 Other faults could justify any delay, so a run with these trials injects no others. Each trial cuts links while leaving
-a well-connected majority, and may restart a node behind them. The checks use only what clients observe.
+a well-connected majority, and may restart a node behind them. Within `PROGRESS_SECONDS` a majority must serve, and the
+other nodes must refuse clients instead of hanging. After the links heal, all nodes must serve again. The checks use
+only what clients observe.
 """
 
 from __future__ import annotations
@@ -95,7 +97,10 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
 
 
 async def all_come_back(nodes: Sequence[SimNode], is_back: Callable[[SimNode], bool]) -> bool:
-    """Wait for all nodes to return, for at most the longest probation period. Returns whether they did."""
+    """Wait until `is_back` is true for all nodes, and return whether that happened in time.
+
+    The timeout covers the longest period for which a cluster distrusts a link or node that has recovered.
+    """
     for _ in range(round(RETURN_SECONDS / TICK_SECONDS)):
         if all(map(is_back, nodes)):
             return True

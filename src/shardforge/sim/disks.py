@@ -61,7 +61,8 @@ class SimDisk(Engines):
     def spoil_log(self, shard: int, *, header: bool = False) -> None:
         """Corrupt a durable byte of a log.
 
-        Its mark is persisted first, or corruption at the end would look like a torn tail.
+        The log's mark, a file that records how far the log was synced, is persisted first. Otherwise corruption at the
+        end would look like a write that a crash interrupted.
         """
         files, folder = self.files, self.directory.shard(shard).wal
         files.write_back(folder / MARK_NAME)
@@ -129,7 +130,10 @@ class SimMemoryDisk(SimDisk):
         self._contents: dict[int, _Content] = {}
 
     def copy(self, name: str) -> SimDisk:
-        """Each engine keeps a random prefix of its unflushed batches, because RocksDB may flush on its own."""
+        """Return a crash copy.
+
+        Each engine keeps a random prefix of its unflushed batches, as RocksDB may flush them.
+        """
         copy = SimMemoryDisk(self.files.after_crash(name))
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
             content = self._contents[inode]
@@ -201,7 +205,7 @@ class SimRocksDisk(SimDisk):
         self._engines: list[Engine] = []
 
     def copy(self, name: str) -> SimDisk:
-        """Each engine keeps the data that is in its files."""
+        """Return a crash copy, in which each engine keeps the data that is in its files."""
         copy = SimRocksDisk(self.files.after_crash(name))
         shutil.copytree(self.directory.path, copy.directory.path, dirs_exist_ok=True)
         for inode in sorted(copy.files.inodes() & self._contents.keys()):

@@ -45,7 +45,7 @@ class Driver(asyncio.Transport):
         connection.connection_made(self)
 
     async def log_in(self, **parameters: str) -> None:
-        """Raises DatabaseError."""
+        """Send the startup message, and wait until the node is ready for queries. Raises DatabaseError."""
         start = _START + "".join(f"{name}\0{value}\0" for name, value in parameters.items()).encode() + b"\0"
         try:
             await self._answer((len(start) + 4).to_bytes(4, "big") + start)

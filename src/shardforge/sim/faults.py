@@ -1,4 +1,9 @@
-"""Injects seeded faults into a simulated cluster: crashes, partitions, network and disk faults, clock jumps, pauses."""
+"""Injects seeded faults into a simulated cluster: crashes, partitions, network and disk faults, clock jumps, pauses.
+
+Two tasks each repeatedly pick a fault kind, a node and a duration, and call the corresponding method of `Faults`. Some
+kinds are ordinary operations, such as splits and restarts, which must work while faults are active. At the end, `heal`
+removes whatever is still in effect.
+"""
 
 from __future__ import annotations
 
@@ -152,14 +157,14 @@ class Faults:
         self._world.cut.clear()
 
     async def link(self, node: SimNode, seconds: float) -> None:
-        """Cut one link in one or both directions, sometimes for long enough that a node is excluded."""
+        """Cut one link in one or both directions, sometimes for long enough that a node is barred from serving."""
         if others := [other.id for other in self._nodes if other is not node]:
             heal = cut_link(self._world, Link(node.id, self._world.random.choice(others)))
             await asyncio.sleep(EXILE_SECONDS + seconds)
             heal()
 
     async def weather(self, _node: SimNode, seconds: float) -> None:
-        """Drop, duplicate, delay and reorder messages, and deliver some calls late."""
+        """Degrade the whole network: drop, duplicate, delay and reorder messages, and deliver some calls late."""
         between = self._world.random.uniform
         self._world.weather = Weather(between(0, 0.3), between(0, 0.3), between(0.0005, 0.02), 0.1, between(0, 0.1))
         await asyncio.sleep(seconds)
@@ -296,7 +301,7 @@ class Faults:
                     return
 
     async def merge(self, _node: SimNode, _seconds: float) -> None:
-        """Merge two adjacent shards. This is not a fault either."""
+        """Merge two adjacent shards. This is not a fault, but it must work while faults are active."""
         for node in self._nodes:
             # The last data shard has no following neighbour to merge with, and neither does the meta shard after it.
             if node.controller is not None and (shards := node.controller.splitting.shards[:-2]):
@@ -305,7 +310,7 @@ class Faults:
                 return
 
     async def move(self, _node: SimNode, seconds: float) -> None:
-        """Transfer a shard's leadership temporarily, or move one of its replicas. This is not a fault either."""
+        """Transfer a shard's leadership temporarily, or move one of its replicas. Both must work during faults."""
         choice = self._world.random
         for node in self._nodes:
             controller = node.controller

@@ -21,7 +21,7 @@ from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.memory import MemoryEngine, MemorySnapshot, MemoryWalk
 
 PAGE_BYTES: Final = BOARDS * 4096
-"""Small enough that the ring buffer wraps around while a reader is paused."""
+"""The size of each process's shared memory. It is small, so that its ring buffer wraps while a reader is paused."""
 MIRRORS_BYTES: Final = 1 << 30
 
 
@@ -63,7 +63,11 @@ class SimMachine:
 
 
 class MemoryMirror:
-    """A `MirrorEngine`. It sees a write only after a catch-up, and only while its engine exposes its writes."""
+    """A `MirrorEngine` over a memory engine.
+
+    It sees the engine's writes only after `catch_up`, and only if the engine exposes its writes to mirrors at that
+    time.
+    """
 
     def __init__(self, primary: Engine, machine: SimMachine) -> None:
         assert isinstance(primary, MemoryEngine)

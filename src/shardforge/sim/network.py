@@ -69,7 +69,9 @@ class _Call(NamedTuple):
 
     @property
     def by_address(self) -> bool:
-        """Whether the call is for whichever process is at an address, so identity claims are not compared."""
+        """Whether the call is for whichever process is at an address, regardless of which node id that
+        process holds.
+        """
         return self.standing is not None
 
     def settle(self, outcome: bytes | BaseException) -> None:
@@ -163,7 +165,7 @@ class SimNetwork(Endpoint):
     def _speaks_with(self, other: SimNetwork) -> bool:
         """Whether a handshake between the two members would succeed.
 
-        As a side effect, each learns the other's claim.
+        As a side effect, each learns the other's claim: the fencing number that decides which process owns a node id.
         """
         mine, theirs = self.claims, other.claims
         if not (mine.holds and theirs.holds and self.node and other.node) or self._is_apart(other):
@@ -173,7 +175,10 @@ class SimNetwork(Endpoint):
         return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
 
     def _accepts(self, other: SimNetwork) -> bool:
-        """Whether the other's secret is accepted. A member without one passes, and `sim.run` checks that case."""
+        """Whether this process accepts the other's cluster key.
+
+        A missing key passes here, and `sim.run` checks for it.
+        """
         mine, theirs = self._key, other._key.secret
         return theirs in (mine.secret, mine.other) or not (mine.secret and theirs)
 
@@ -280,7 +285,7 @@ class SimNetwork(Endpoint):
         return world.random.uniform(0, BREAK_SECONDS_MAX) if world.weather.loss else world.delay()
 
     def _receive_from(self, sender: SimNetwork, frame: wire.Frame[Any, Any]) -> None:
-        # The sender may have been superseded while this node was paused.
+        # A copy of the sender may have taken over its node id while this node was paused.
         if self.claims.admit(sender.node, sender.claims.own):
             self._receive(sender.node, frame)
 

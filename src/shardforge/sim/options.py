@@ -1,4 +1,8 @@
-"""Defines the options of a simulation, and derives them from a seed for the search."""
+"""Defines the options of a simulation, and derives them from a seed for the search (`search.py`).
+
+The seed also chooses the run's *limits*: size and time constants (`shardforge.limits`) that are shrunk, so that a small
+run reaches the code for large data.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 4, (4, 1, 0), (4, 1, 1), (5, 1, 0), *[(6, 2,
 """Cluster shapes as (nodes, processes per machine, observers)."""
 BULK = ("imports", "imports", "loads", "rewrites", "shipments")
 BACKUPS = ("backup", "scheduled", "", "standby", "recovery", "standby", "scheduled")
-"""Seeds cycle through these, so that a short search covers them all."""
+"""The backup workloads. Seeds cycle through them, so that a short search covers them all."""
 SMALL_TOGETHER = ("backup,txn.feeds", "sql.bulk,sql.copy,sql.ddl", "storage")
 """Packages whose limits are shrunk together. Some code needs several small limits, which a seed rarely picks."""
 
@@ -34,7 +38,7 @@ class Options:
     """The number of nodes per machine. They read each other's replicas."""
     asynchronous: bool = False
     streaming: bool = False
-    """Transactions write intents long before they commit."""
+    """Whether transactions send their writes to the shards long before they commit, as large ones do."""
     analyzing: bool = False
     """Statistics are refreshed in the background."""
     rocksdb: bool = False
@@ -43,7 +47,7 @@ class Options:
     """Most clients use one node, whose replicas always lag slightly."""
     bulk_work: str = "auto"
     alarm: bool = False
-    """Statements are also preempted at any point where a server's alarm could interrupt them."""
+    """Whether statements are also preempted at any point where a server's preemption timer could interrupt them."""
     patience: int = 1
     """A multiplier for the timeouts of clients and checks, because small limits need many more steps."""
     upgrading: bool = False

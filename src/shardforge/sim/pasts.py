@@ -1,11 +1,12 @@
 """Checks stale reads against the surviving part of a transaction history. Pure.
 
-The transactions are serial: each appends its name to one list while holding the list's lock. The list that a reader
-sees therefore shows how recent its state is, and which history it belongs to.
+The transactions are serial: each (a `Move`) appends its name to one list while holding the list's lock. The list that a
+read (a `Look`) returns therefore shows how recent its state is, and which history it belongs to.
 
 With asynchronous replication, an acknowledged commit can be lost, but only if no reader has seen it: any state that is
-read, however stale, is on a majority. So every name that was read must keep its position. A reader with bounded
-staleness need not have seen lost commits, even if the list has since grown back to the same length.
+read, however stale, is on a majority. Every list that was read must therefore be a prefix of the final list. A read
+with bounded staleness must also include every surviving commit that was acknowledged before its bound. Lost commits are
+not required, even if the list has since grown back to the same length.
 """
 
 from __future__ import annotations

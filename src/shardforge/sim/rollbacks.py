@@ -1,7 +1,11 @@
 """Implements the `rollback` fault, which reverts a node's disk to a snapshot (docs/internals/rollbacks.md).
 
-The node keeps its address. All other members have seen the disk's later history, so the cluster must continue without
-data loss or quarantine. `tests/sim/identity/rollback_search.py` covers the cases in which it may have to stop.
+The fault takes the snapshot, and waits until every other member has durably recorded that the node has advanced beyond
+it. It then restores the snapshot, and restarts the node at the same address. The peers must detect the rollback, and
+the node must catch up without any data loss or unavailable shard.
+
+If some peers have not recorded the later state, the cluster may have to stop serving a shard. That case is covered by
+`tests/sim/identity/rollback_search.py`.
 """
 
 from __future__ import annotations
@@ -20,7 +24,10 @@ from shardforge.storage.layout import LOCK_FILE
 
 NOTICE_SECONDS: Final = 5.0
 PROGRESS_SECONDS: Final = 60.0
-"""The liveness timeout. Other faults continue, and establishing floors needs a response from every voter."""
+"""The time within which the node must catch up.
+
+Other faults continue, and the node needs a response from every voter to learn what it may have acknowledged before.
+"""
 
 
 def restore(node: SimNode, snapshot: SimDisk, *, by_file: bool) -> None:
@@ -32,7 +39,9 @@ def restore(node: SimNode, snapshot: SimDisk, *, by_file: bool) -> None:
 
 
 def would_notice(peer: SimNode, node: SimNode, snapshot: SimDisk) -> bool:
-    """Whether a peer's disk proves that a node has advanced since a snapshot, even after a power failure."""
+    """Whether a peer has durably recorded that the node advanced beyond the snapshot, and so would detect a
+    rollback.
+    """
     then = read_record(snapshot.directory).histories.get(node.id, History())
     left = peer.disk.crash()
     known = read_record(left.directory).histories.get(node.id)

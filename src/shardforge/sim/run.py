@@ -1,5 +1,8 @@
 """Runs one simulation from a seed: starts a cluster and clients, injects faults, heals them, and checks the results.
 
+The workloads first create their tables. Their clients then run while the faults are injected. After the faults are
+healed, each workload checks its own history, and the replicas of each shard are compared.
+
 Safety must hold under any faults. After the faults are healed, the cluster must serve again and its replicas must
 converge.
 """
@@ -51,7 +54,10 @@ from shardforge.versions import NEWEST, OLDEST
 CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
 SUCCESSES_MIN = 5
-"""After the faults, a workload's clients continue until they have this many successes, or the run proves nothing."""
+"""The number of successful operations that each workload needs, because a run without any proves nothing.
+
+If necessary, its clients continue after the faults until they have reached it.
+"""
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
@@ -420,7 +426,10 @@ def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:
 
 
 def leftovers(nodes: Sequence[SimNode]) -> list[str]:
-    """List the leaders' locks, pending commits, intents, records and receipts. Without clients, none may remain."""
+    """List the transaction state that shard leaders still hold. Once all clients have finished, none may remain.
+
+    That covers locks, commits in progress, uncommitted writes, commit records, and results kept for their senders.
+    """
     found = []
     for leader in [leader for node in nodes if node.running for leader in node.services.leaders.led.values()]:
         start, end = leader.descriptor.span.bounds

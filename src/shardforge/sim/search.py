@@ -1,6 +1,7 @@
-"""Runs many seeds in parallel. Limits are fixed at import time, so each seed runs in a new interpreter.
+"""Runs the simulations of many seeds in parallel, each in a new interpreter.
 
-A run therefore inherits no state from another, and the command printed to reproduce it is exactly the one that ran.
+Each seed chooses its own `shardforge.limits`, which are fixed at import time. A new interpreter also means that a run
+inherits no state from another, and that the command printed to reproduce it is exactly the one that ran.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from shardforge import limits
 from shardforge.sim.options import chosen_limits
 
 RUN_SECONDS_MAX = 1800
-"""Virtual time bounds every wait, so only a loop that never yields takes this much real time."""
+"""The real-time limit of a run. All waits use virtual time, so only a loop that never yields can reach it."""
 
 
 def search(

@@ -2,6 +2,10 @@
 
 Other faults could justify any delay, so a run with these trials injects no others. The checks use only what clients and
 load balancers observe.
+
+A gray failure (an "ailment", see `ailments.py`) makes a node slow without stopping it. If one node is degraded, the
+others must regain their write rate, and the sick node must lead no shard and report itself unready. If all nodes are
+degraded equally, all must stay ready and keep writing.
 """
 
 from __future__ import annotations
@@ -76,9 +80,10 @@ async def suffering(world: World, nodes: Sequence[SimNode], ailment: str, severi
 
 
 async def judge_one(world: World, nodes: Sequence[SimNode], sick: SimNode, ailment: str, severity: float) -> list[str]:
-    """Return the violations while one node is degraded.
+    """Degrade one node, and return the violations.
 
-    Work takes no virtual time, so even a dead node would not lower the write rate of the others.
+    The other nodes must regain their previous write rate. That is achievable because work takes no virtual time, so
+    losing one node's capacity costs nothing.
     """
     others = [node for node in nodes if node is not sick]
     before, instances = sum(await writes_at(others, MEASURED_SECONDS)), [node.instance for node in others]

@@ -1,4 +1,8 @@
-"""Implements the checks that apply to the tables of every workload."""
+"""Implements the checks that apply to the tables of every workload.
+
+They compare a copy of the database with a dump of the original, verify constraints and indexes, and look for stored
+rows that belong to no table.
+"""
 
 from __future__ import annotations
 

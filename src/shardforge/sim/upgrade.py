@@ -40,7 +40,7 @@ class PreviousAgent(NodeAgent):
     release = f"{OLDEST.label}.0"
 
     async def keep_version(self) -> None:
-        """Never pin a version, regardless of what the address book proposes."""
+        """Do nothing, so that the data directory is never marked for (pinned to) a newer cluster version."""
 
 
 async def install(node: SimNode, *, old: bool) -> bool:
@@ -67,7 +67,10 @@ class Upgrade:
         world.watchers.append(self._check)
 
     async def run(self, seconds: float) -> None:
-        """Upgrade every node. One is also downgraded and upgraded again, and another attempts that at the end."""
+        """Upgrade every node.
+
+        One node is also downgraded and upgraded again, and a random one tries that at the end.
+        """
         order = self._random.sample(self._nodes, len(self._nodes))
         steps = [(order[0], False), (order[0], True), *((node, False) for node in reversed(order))]
         pause = SHARE_OF_RUN * seconds / (len(steps) + 1)

@@ -11,7 +11,11 @@ from shardforge.sql.bulk.workers import InPlace
 
 
 class SimWorker(InPlace):
-    """A bulk worker whose faults occur after a call's work, so the node also finds files that were never reported."""
+    """An in-process bulk worker that sometimes fails or dies.
+
+    A fault occurs after the call's work is done, so the node also has to deal with files that the worker never
+    reported.
+    """
 
     def __init__(self, world: World) -> None:
         super().__init__()

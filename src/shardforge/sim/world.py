@@ -198,11 +198,13 @@ class SimClock:
         return self._world.time.now_us() + self.wall_offset_us
 
     def busy_ns(self) -> tuple[int, int]:
-        """Work takes no virtual time, so the node counts as busy only during `fill_core`."""
+        """Return the time spent running, which is always 0, and the time that `fill_core` counted as waiting for a
+        core.
+        """
         return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
 
     def spent(self) -> tuple[int, int]:
-        """A simulated node has one thread, and its files are in memory."""
+        """Return the CPU time of all threads and the bytes read from disk. Both are 0 for a simulated node."""
         return self.busy_ns()[0], 0
 
     def fill_core(self, seconds: float) -> None:

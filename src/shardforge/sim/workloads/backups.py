@@ -50,9 +50,15 @@ HURRY_SECONDS = (0.05, 4.0)
 """The range of times after which a backup or restore is interrupted."""
 KEEP_SECONDS = 30.0
 _EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
-"""Expected errors: a full disk, a dead worker, or a fault that outlasted a protected timestamp with a small limit."""
+"""Expected errors: a full disk, a dead worker, or a fault so long that the backup's old versions were collected.
+
+The last can occur only if the run has shortened `PROTECTION_SECONDS`.
+"""
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
-"""Expected when a restore finished without a response, and a small limit let the cluster forget it before the retry."""
+"""The error that is expected when a finished restore is retried after the cluster has forgotten it.
+
+That can occur only if the response was lost and the run has shortened `RESTORE_SECONDS`.
+"""
 _SALT = b"salt"
 
 
@@ -286,7 +292,8 @@ class BackedUp:
     async def judge(self, session: Session) -> list[str]:
         """Check the restores and the last backup.
 
-        Each must be a past state, and later ones must not have fewer transfers.
+        Each restored database must be a past state of the live one, and a restore to a later time must not have fewer
+        transfers.
         """
         if not self._has_last:
             await self._restore_last(session)

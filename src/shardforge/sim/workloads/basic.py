@@ -321,7 +321,10 @@ class Counter:
 
 
 class Once:
-    """Retries increments that have a commit key, even after they are acknowledged. Each key must count exactly once."""
+    """Retries increments that have a commit key, even after they are acknowledged. Each must count exactly once.
+
+    A commit key (`shardforge.commit_key`) is an idempotency key for a transaction.
+    """
 
     def __init__(self) -> None:
         self.keys: list[str] = []

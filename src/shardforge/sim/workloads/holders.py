@@ -14,7 +14,10 @@ LOCKS = 2
 LOOKS_MAX = 12
 PAUSE_SECONDS_MAX = 0.3
 REST_SECONDS_MAX = 1.0
-"""The maximum pause between sessions. A lock must sometimes be free, or it could never be claimed incorrectly."""
+"""The maximum pause between sessions.
+
+Each lock must sometimes be free. Otherwise no session could ever claim it incorrectly.
+"""
 SECONDS = 20.0
 """The client timeout. It is long because a session can be slow to reach a new leader."""
 

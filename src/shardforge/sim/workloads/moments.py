@@ -1,8 +1,8 @@
 """Checks historical reads and now() against the true time, and checks the expiry of data that the cluster retains.
 
-Each commit increments a counter and has a commit key. A replication slot retains all versions. At the end, neither the
-commit keys nor the slot may have expired. Once the slot is dropped, old versions and commit keys must be garbage
-collected when they are due.
+Each commit increments a counter and has a commit key (an idempotency key, which the cluster stores for a while). A
+replication slot retains all versions. At the end, neither the commit keys nor the slot may have expired. Once the slot
+is dropped, old versions and commit keys must be garbage collected when they are due.
 """
 
 from __future__ import annotations

@@ -20,7 +20,11 @@ POLL_SECONDS = 0.02
 
 
 class Event(NamedTuple):
-    """A counter's value. A nonzero `echo` identifies a transaction that only locked the counter."""
+    """A notification of a counter's value.
+
+    `echo` is 0 if its transaction incremented the counter. Otherwise the transaction only locked the counter, and
+    `echo` is a unique number.
+    """
 
     counter: int
     value: int

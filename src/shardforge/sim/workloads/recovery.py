@@ -29,7 +29,10 @@ from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.session import Session
 
 PATIENCE_SECONDS: Final = 60.0
-"""The final check waits for an abandoned restore to be removed only if a small limit makes that faster than this."""
+"""The longest that the final check waits for an abandoned restore to be removed.
+
+If `RESTORE_SECONDS` is longer than this, the check for leftovers is skipped.
+"""
 DAMAGED_COPIES: Final = 4
 _NAME: Final = "everything"
 _SCHEMA: Final = (
@@ -60,7 +63,7 @@ _DAMAGE: Final = ("XX001", "58030", "58P01", "22023")
 
 
 class Recovery(BackedUp):
-    """The second client restores, and the fourth also reads from the second cluster."""
+    """The `backup` workload with a second cluster. Client 1 restores into that cluster, and client 3 also reads it."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -74,9 +74,9 @@ class _Published:
         """Add any further statements to a transfer's transaction."""
 
     def _verdict(self, session: Session, source: State, copy: State) -> list[str]:
-        """Return the anomalies.
+        """Return the anomalies seen so far, and the differences between the source tables and their copy.
 
-        With asynchronous replication there are none, because a sent commit can still be lost.
+        With asynchronous replication nothing is reported, because a commit that was already sent can still be lost.
         """
         differing = [
             f"{table} differs: {source[table] - copy[table]} and {copy[table] - source[table]}"
@@ -126,7 +126,7 @@ class SlotReader(_Published):
         self._rows: dict[tuple[int, int], tuple[int, bytes]] = {}
         """The position and the message of the row at each commit and offset."""
         self._announced: set[int] = set()
-        """The transfers whose events must arrive, because they ran at a cluster version that has the journal."""
+        """The transfers that also wrote to `sent_events`, whose events the consumer must receive."""
         self._emitted: dict[int, int] = {}
         """The transfer of each non-transactional message, by the position that was returned to its writer."""
         self._heard: dict[int, int] = {}

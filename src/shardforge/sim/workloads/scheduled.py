@@ -42,7 +42,10 @@ from shardforge.txn.store import Store
 DESTINATION = "s3://simulated"
 END_SCHEDULE = "ALTER SYSTEM RESET backup.destination"
 EVERY_SECONDS = (1, 12, 12)
-"""The long interval exceeds the periods that small limits shorten. Only a run with extra `patience` has time for it."""
+"""The backup intervals to choose from.
+
+The long one exceeds the timeouts that a run may have shortened. Only a run with extra `patience` has time for it.
+"""
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
 FULL_SECONDS = 2.0
@@ -184,9 +187,10 @@ class Scheduled(BackedUp):
         return moment
 
     def _given_up(self) -> list[str]:
-        """Report abandoned full backups.
+        """Report the full backups that were abandoned.
 
-        One that has started a file must resume after an interruption, not be replaced.
+        A full backup that has started to write a file must resume after an interruption, instead of being replaced by a
+        new one.
         """
         assert self._place is not None, "a client has made it"
         written = self._place.written

@@ -58,7 +58,7 @@ STATE: Final = (
 _IS_EMPTY: Final = "SELECT WHERE to_regclass('steps') IS NULL"
 _WRITE: Final = "INSERT INTO extra VALUES (0)"
 _PLAINLY: Final = (0, False, False)
-"""The arguments for a promotion without --to, --now or --force."""
+"""The arguments for a plain promotion, without --to, --now or --force."""
 
 
 def _statements(number: int, random: Random) -> tuple[str, ...]:
