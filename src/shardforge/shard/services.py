@@ -27,7 +27,7 @@ from shardforge.shard.state.descriptor import META_START
 
 
 class Reclaimer(Protocol):
-    """The interface through which leaders query the transactions of this process."""
+    """The interface through which leaders ask this process for its locks and its running transactions."""
 
     def claims(self, incarnation: int, location: Location, page: int) -> tuple[list[ReclaimedLock], bool]:
         """Return one page of the process's locks in a shard, and whether more pages follow."""
@@ -58,7 +58,7 @@ class ShardServices:
         self.clock = clock = corrected_clock.machine
         self.blocking = blocking
         self.claimant: Reclaimer | None = None
-        """Set while the process is on the roster."""
+        """Set while the process is on the roster, the controller's list of live processes."""
         self._tasks = Tasks()
         self.client = ShardClient(host, network, nodes, clock)
         host.peers.on_answers = self.client.take_answers
@@ -101,7 +101,7 @@ class ShardServices:
             _ = self.host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
-        """End all tenures and stop the background jobs."""
+        """Stop leading all shards, and stop the background jobs."""
         await self.leaders.stop()
         self.oracle.stop()
         await self._tasks.stop()

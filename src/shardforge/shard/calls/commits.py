@@ -1,7 +1,11 @@
 """Defines the calls of the commit protocol, and those that large transactions use to write before COMMIT.
 
-A call's `lock_epoch` identifies the lock reclaim under which the transaction got its oldest lock in the shard. The
-leader uses it to detect lost locks (rule R4). `shard/leader/commits.py` describes the protocol.
+A commit first *prewrites* its keys, which makes their readers wait, and is then *decided* by writing a commit record.
+That record is stored in the shard of the transaction's *anchor* key. Other shards hold the writes as *intents*
+(provisional values) until `Finish` resolves them. `shard/leader/commits.py` describes the protocol.
+
+In a *lock reclaim*, a leader asks every process which locks it holds. A call's `lock_epoch` identifies the reclaim
+under which the transaction got its oldest lock in the shard. The leader uses it to detect lost locks (rule R4).
 """
 
 from __future__ import annotations
@@ -69,7 +73,7 @@ class Check(TxnCall[Done], frozen=True, tag=13):
 class Decide(TxnCall["Decided"], frozen=True, tag=14):
     """The second commit phase: validates like `Check`, then writes the commit record.
 
-    Only the tenure that prewrote the anchor accepts this call.
+    Only the leader that prewrote the anchor accepts this call, and only within the same tenure (period of leadership).
     """
 
     lock_epoch: Timestamp
@@ -146,7 +150,7 @@ class Stream(TxnCall[Granted], frozen=True, tag=20):
 
 
 class UndoPrewrite(TxnCall[Done], frozen=True, tag=52):
-    """Undoes an undecided attempt to commit files. The files are dropped and the streamed intents are kept."""
+    """Undoes the prewrite of an undecided large commit. Its files are dropped and its streamed intents are kept."""
 
     step: int
     lock_epoch: Timestamp
@@ -162,4 +166,4 @@ class Order(Call[Done], frozen=True, tag=21):
     command: Command
     txn: TxnId = TxnId(0)
     step: int = 0
-    """Prevents delayed file pieces of one attempt from ending up in the files of the next."""
+    """The attempt's sequence number. It keeps delayed file pieces of one attempt out of the files of the next."""

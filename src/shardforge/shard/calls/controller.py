@@ -1,4 +1,8 @@
-"""Defines the calls for timestamps and roster membership. The controller (the meta shard's leader) serves them."""
+"""Defines the calls for timestamps and roster membership. The controller (the meta shard's leader) serves them.
+
+The *roster* lists the live processes. A process joins it under a new *incarnation* number, and stays on it by renewing
+a lease.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ class Allocate(Call["News"], frozen=True, tag=30):
     count: int
     after: Timestamp = Timestamp(0)
     segment: Timestamp = INFINITY
-    """The newest segment of the caller's timeline."""
+    """Identifies the newest segment that the caller has of the timeline, which maps timestamps to wall time."""
     unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
     """Release 0.6.0 still sends these two fields, so their positions cannot be reused."""
@@ -48,7 +52,7 @@ class Renew(Call["News"], frozen=True, tag=33):
     incarnation: int
     oldest: Timestamp
     segment: Timestamp = INFINITY
-    """The newest segment of the caller's timeline."""
+    """Identifies the newest segment that the caller has of the timeline, which maps timestamps to wall time."""
 
 
 class Leave(Call["News"], frozen=True, tag=34):

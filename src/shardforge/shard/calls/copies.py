@@ -37,9 +37,10 @@ class ReadIndex(Answer, frozen=True, tag=143):
 
 
 class Lent(msgspec.Struct, frozen=True, array_like=True):
-    """The owner's response to a request to mirror its replica.
+    """The response to a request to mirror a replica, sent by the process that owns the replica.
 
-    It describes how to open the replica, and the state that the board's notes before `position` add up to.
+    The owner publishes changes in a ring buffer in shared memory (a *board*). The response describes how to open the
+    replica, and gives its state as of offset `position` in that buffer.
     """
 
     engine: str
@@ -52,7 +53,7 @@ class Lent(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopyName(NamedTuple):
-    """Identifies a replica that is being read under one tenure of its shard."""
+    """Identifies a replica that is being read during one tenure (period of leadership) of its shard."""
 
     shard: ShardId
     tenure: int

@@ -49,7 +49,10 @@ class Granted(Answer, frozen=True, tag=110):
     """For each key, whether it was locked, and its newest version. None means that the caller must use `LockRow`."""
 
     lock_epoch: Timestamp
-    """The leader's last lock reclaim. The locks stay valid until their process misses a later one (rule R4)."""
+    """The timestamp of the leader's last lock reclaim, in which it asked every process for its locks.
+
+    The granted locks stay valid until their process fails to respond to a later reclaim (rule R4).
+    """
     rows: Sequence[tuple[bool, Entry] | None]
 
 
@@ -96,8 +99,8 @@ PLAIN: Final = tuple(Wish(strength, strength) for strength in LockStrength)
 class LockEach(TxnCall["GrantedEach"], frozen=True, tag=26):
     """Locks the keys that can be locked without waiting, each according to its wish.
 
-    Once the key of a proposed row turns out to be taken, only further proposals are processed. The other keys were
-    needed only to insert the new row.
+    Once the key of a proposed row turns out to be taken, the leader stops at the next part that is not a proposal
+    (`Wish.is_proposal`). The keys of that part were needed only to insert the new row.
     """
 
     step: int

@@ -35,7 +35,10 @@ class MovedError(ConsensusError):
 
 
 class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):  # noqa: UP046
-    """A request, parameterized by its answer type. A new leader defers only `TxnCall`s until after its lock reclaim."""
+    """A request, parameterized by its answer type.
+
+    A new leader defers `TxnCall`s until it has rebuilt its lock table (the lock reclaim). Other calls do not wait.
+    """
 
     since: ClassVar[ClusterVersion] = OLDEST
     """The cluster version that introduced this call. Until it is active, the caller's own process rejects the call."""
@@ -47,7 +50,7 @@ class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):  # noqa
 
 
 class TxnCall(Call[A_co], frozen=True):
-    """A call on behalf of a transaction. The calling process must be on the roster."""
+    """A call on behalf of a transaction. The calling process must be on the roster of live processes."""
 
     txn: TxnId
 

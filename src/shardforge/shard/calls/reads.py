@@ -104,9 +104,9 @@ class Intents(Answer, frozen=True, tag=105):
 
 
 class Close(Call["ClosedAt"], frozen=True, tag=6):
-    """Closes an already allocated timestamp.
+    """Closes an already allocated timestamp, which guarantees that no more commits will appear at or before it.
 
-    Without `wait`, pending commits may force an earlier one to be returned.
+    Without `wait`, pending commits may force the leader to return an earlier timestamp.
     """
 
     timestamp: Timestamp

@@ -1,9 +1,12 @@
 """Sends calls to shard leaders: by a function call in the leader's own process, and by a message otherwise.
 
-A process has one handle (`Shard`) for each shard, which represents one tenure of one leader. A new leader's lock
-reclaim announces that leader to every process. This retires the old handle and fails the calls that were waiting for
-the unresponsive previous leader. A process that has missed a reclaim, or has just started, asks all nodes which shards
-they lead.
+A process has one handle (`Shard`) for each shard, which represents one *tenure*: a period in which one replica leads. A
+new leader asks every process for its locks (a *lock reclaim*), which also announces that leader. Each process then
+retires its old handle, and fails the calls that were waiting for the unresponsive previous leader. A process that has
+missed a reclaim, or has just started, asks all nodes which shards they lead.
+
+The first attempt of a remote call is normally batched with other messages to the same node, in a *frame*. Retries are
+sent as separate RPCs.
 
 Invariant: the handles cover the key space without gaps or overlaps, and a tenure is never replaced by an older one.
 """
@@ -73,7 +76,7 @@ class Shard:
         self.leader = None if local is None else local.applied
         self.retired = False
         self.answered: list[TxnId] = []
-        """The lone changes whose responses have arrived. The next lone change confirms them to the leader."""
+        """The lone changes (single-row transactions) whose responses have arrived. The next one confirms them."""
         self.recovering_at = 0.0
         """When the span's next leader last reported that it is still recovering its intents."""
         self.listeners: list[Callable[[], None]] = []
@@ -83,7 +86,7 @@ class Shard:
         self.misses = 0
         """The number of reads that found no local copy since `missed_ns`.
 
-        `sharing/copies.py` opens one if it is high.
+        `sharing/copies.py` opens a copy if this number is high.
         """
         self.missed_ns = 0
         self._client = client
@@ -176,7 +179,7 @@ class RemoteCall[A: Answer](Later[A]):
         self.framed = False
         """Whether the response is expected in a frame. Only the first attempt is sent in one."""
         self.silence = 0.0
-        """How long that response has been outstanding, in seconds accumulated by ticks."""
+        """How long the response to the first attempt has been outstanding, in seconds accumulated by ticks."""
         self._heard = 0.0
 
     def begin(self) -> Later[A]:
@@ -275,7 +278,7 @@ class ShardClient:
         self._nodes = nodes
         self._clock = clock
         self._is_upgraded = False
-        """Caches that the version gate allows the newest version. That never reverts, so calls can skip the check."""
+        """Whether the newest cluster version is known to be active. That never reverts, so calls can skip the check."""
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
         self._searched = -PAUSE_SECONDS_MIN
         self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
@@ -286,7 +289,7 @@ class ShardClient:
         return self._clock.monotonic_ns() / 1e9
 
     def is_alone(self) -> bool:
-        """Whether this node knows of no other."""
+        """Whether this node knows of no other node."""
         return all(node == self.host.node for node in self._nodes())
 
     def distance_seconds(self, node: NodeId) -> float:

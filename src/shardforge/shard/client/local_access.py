@@ -21,7 +21,7 @@ from shardforge.storage.newest_cache import Entry
 
 
 class Tenure(ShardReader):
-    """The part of a leader that a shard handle uses for calls and reads."""
+    """One period of leadership of a shard, as far as a shard handle needs it for calls and reads."""
 
     @property
     @abstractmethod
@@ -66,7 +66,10 @@ class LocalAccess:
     @property
     @abstractmethod
     def lock_epoch(self) -> Timestamp | None:
-        """The lock reclaim under which the leader grants locks, or None if it is not granting locks (rule R6)."""
+        """The timestamp of the leader's last lock reclaim, or None if it is not granting locks (rule R6).
+
+        In a lock reclaim, the leader asks every process which locks it holds.
+        """
 
     @property
     @abstractmethod
@@ -104,7 +107,7 @@ class LocalAccess:
     def try_lock_rows(
         self, txn: TxnId, step: int, keys: Sequence[bytes], strength: LockStrength, rows: list[tuple[int, bytes]]
     ) -> bool:
-        """Lock all rows that `try_rows` just read, or none if another transaction holds any.
+        """Lock all rows that `try_rows` just read. If another transaction holds any, lock nothing and return False.
 
         Requires a `lock_epoch`.
         """

@@ -1,7 +1,9 @@
 """Defines the base class of local copies, and the reader for a follower in this process.
 
-A follower can serve reads at a timestamp once it has applied the read index that the leader returned for that
-timestamp. Keys with pending commits must still be read from the leader (rule R10).
+A *copy* is a replica on this machine that serves reads instead of the leader. To read a follower at a timestamp, the
+process asks the leader for a *read index*: a log index that covers all commits up to that timestamp, plus the commits
+that are still pending. The follower can serve the read once it has applied that index. Keys with pending commits must
+still be read from the leader (rule R10).
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from shardforge.storage.newest_cache import Entry, NewestCache
 OFFERS_MAX: Final = 4
 """The number of unapplied read indexes to keep.
 
-Under load a follower never reaches the newest, so it needs older ones.
+Under load a follower never reaches the newest read index, so it needs the older ones too.
 """
 HIDING_NS: Final = 100_000_000
 """A read index is fetched again once its pending commits have kept readers from using the copy for this long."""
@@ -100,7 +102,8 @@ class Copy(VersionReader):
     def offer(self, index: ReadIndex, hear: Callable[[int], None]) -> None:
         """Record a read index if it has a later timestamp than the last one, or the same with fewer pending commits.
 
-        The timestamp does not advance while nothing commits. `hear` is the `hear` method of this process's oracle.
+        The second case matters because the timestamp does not advance while nothing commits. `hear` reports the
+        timestamp to this process's oracle.
         """
         # A query without a snapshot scans just above the last timestamp seen, and this copy must refuse that scan.
         hear(index.timestamp)

@@ -35,12 +35,12 @@ from shardforge.storage.recent_versions import Commits, RecentVersions
 CATCH_UPS_MAX: Final = 3
 """The maximum number of attempts. A catch-up is retried if the owner flushed or compacted concurrently."""
 BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 8_000, small=8)
-"""With more tracked keys and recent versions than this, the mirror is considered behind on all keys."""
+"""If the mirror tracks more changed keys and recent versions than this, it is considered behind on all keys."""
 LOOKED_MIN: Final = limits.declare(__name__, "LOOKED_MIN", 200, small=6)
 LOOKED_A_FILE: Final = 4
 """A catch-up costs as much as scanning `LOOKED_MIN` recent keys, plus this many for each file."""
 BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=50_000)
-"""Catching up with more data would block the event loop, so the mirror is abandoned instead."""
+"""A mirror that is more bytes behind than this is abandoned, because catching up would block the event loop."""
 DUE_BYTES: Final = BEHIND_BYTES_MAX // 16
 """A mirror that is this far behind catches up in the background, before a statement needs it to."""
 
@@ -69,7 +69,7 @@ class Mirror(Copy):
         """Keys whose newest version may be missing from both the engine and `recent`, with the entry that writes it."""
         self._behind_in_order: list[bytes] = []
         self._all_behind: int = lent.applied
-        """Until the engine has this entry, any key may be out of date. Reset to 0 afterwards."""
+        """Until the engine has applied this entry, any key may be out of date. Reset to 0 afterwards."""
         self._collected_until = 0
         self._is_lost = False
 
@@ -149,7 +149,10 @@ class Mirror(Copy):
                 self._behind[key] = index
 
     def _has_room_for(self, index: int, size: int, count: int) -> bool:
-        """Account for a batch of `count` versions. If they are too many to track, fall behind on all keys."""
+        """Account for a batch of `count` versions, and return whether they can be tracked individually.
+
+        If they are too many, the mirror falls behind on all keys.
+        """
         self._noted = index
         self._behind_bytes += size
         if count > BEHIND_KEYS_MAX or not self._pending.has_large:
@@ -230,7 +233,7 @@ class Mirror(Copy):
 
 
 class LeaderMirror(Mirror):
-    """A mirror of a leader. Its board publishes its lease and pending commits, so reads need no message."""
+    """A mirror of a leader. The owner publishes its lease and pending commits too, so reads need no message."""
 
     def __init__(
         self,
@@ -280,7 +283,11 @@ class LeaderMirror(Mirror):
         return self.is_usable and super().knows_span(start, end, timestamp)
 
     def _prove(self) -> None:
-        """Take the timestamp before the notes: commits are prewritten before their timestamps exist (rule R1)."""
+        """Advance `_proven` to the newest known timestamp, if the leader holds its lease.
+
+        The timestamp is taken before the notes are read. Every commit up to it was prewritten before its own timestamp
+        was allocated (rule R1), so the notes include that commit.
+        """
         allocated = self._last_heard()
         if allocated > self._proven and self._is_up_to_date():
             self._proven = allocated

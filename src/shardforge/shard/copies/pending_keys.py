@@ -22,7 +22,7 @@ KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 1_000, small=2)
 """A commit with more keys than this reports only its footprint."""
 CROWDED_KEYS: Final = limits.declare(__name__, "CROWDED_KEYS", 2_000, small=4)
 CROWDED_KEYS_MAX: Final = max(1, KEYS_MAX // 10)
-"""Replaces `KEYS_MAX` while a shard has over `CROWDED_KEYS` pending keys, because every reader processes all lists."""
+"""Replaces `KEYS_MAX` while a shard has over `CROWDED_KEYS` pending keys, as every reader processes all key lists."""
 
 
 def listed_keys(commit: PendingCommit, pending: Pending) -> list[bytes] | None:

@@ -127,7 +127,10 @@ class ShardFiles(ABC):
         """
 
     def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
-        """Prevent future engines from rewriting files, because some are corrupt and there is no other replica."""
+        """Mark the shard as read-only, so that engines opened from now on do not rewrite its files.
+
+        Used when some files are corrupt and there is no other replica.
+        """
 
     def put_in_quarantine(self, reason: str) -> None:
         """Set `quarantine` in memory. This method does not block."""
@@ -182,7 +185,7 @@ class MemoryFiles(ShardFiles):
         return self.engine, self.log
 
     def renew(self, engine: Engine) -> Engine:
-        """Return an engine with the data that this one has flushed."""
+        """Return a new engine with the data that `engine` has flushed."""
         assert isinstance(engine, MemoryEngine)
         renewed = engine.crash()
         renewed.damage = engine.damage

@@ -34,7 +34,7 @@ SPARE_BYTES: Final = 256 << 10
 LAST_BYTES: Final = 64 << 10
 """The log space that must remain after a delete."""
 RELEASED_BYTES: Final = 256 << 10
-"""The amount of the reserve that is released for each retry."""
+"""How much of the node's reserve file is released for each retry."""
 
 
 type Refuses = Callable[[Command], bool]

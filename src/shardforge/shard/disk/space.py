@@ -7,7 +7,10 @@ from typing import Protocol
 from shardforge.storage.space import Pressure, Space, full_mark
 
 _LOOKS_BEFORE_FULL = 8
-"""Each logged byte may take three on disk, so measuring after every eighth of the remaining space is early enough."""
+"""The disk is measured again once the logs have used an eighth of the remaining space.
+
+That is early enough, although each logged byte may take three on disk.
+"""
 
 
 class DiskMonitor(Protocol):

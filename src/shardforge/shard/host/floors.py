@@ -35,7 +35,11 @@ def raise_term(raft: Raft, floor: Floor) -> None:
 
 
 def admit(raft: Raft, floor: Floor, message: Message) -> bool:
-    """Return whether a replica may process a message. It backs no candidate with a log below the floor, even itself."""
+    """Return whether a replica may process a message, after raising its term to the floor.
+
+    The replica ignores vote requests from candidates whose logs end below the floor. While its own log ends below the
+    floor, it also ignores votes granted to it.
+    """
     raise_term(raft, floor)
     if message.kind in _REQUESTS:
         return (message.log_term, message.index) >= (floor.log_term, floor.log_index)

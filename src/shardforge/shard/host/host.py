@@ -110,7 +110,7 @@ class Host:
         self._replicas: dict[ShardId, Replica] = {}
         self._ticked: list[Replica] | None = None
         self._ticked_at = 0
-        """`_ticked` caches the replicas that were awake when `Sleep.changes` had this value, or is None if stale."""
+        """The value of `Sleep.changes` at which `_ticked`, the cached list of awake replicas, was computed."""
         self._listeners: list[Callable[[Replica], None]] = []
         self.reshape_listeners: list[Callable[[Replica], None]] = []
         """Called, before the other listeners, with the child of a split or the replica that a merge has enlarged."""
@@ -569,7 +569,7 @@ def _opening(descriptor: ShardDescriptor, files: ShardFiles, *, lone: bool) -> C
 
 
 def _checked_catalog(files: ShardFiles, opened: Opened) -> Opened:
-    """Verify all of a single node's meta shard up front, as nothing works without it, and refresh its backup copy."""
+    """Verify the whole meta shard of a single node, as nothing works without it, and refresh its backup copy."""
     engine, log = opened
     try:
         read_everything(engine)

@@ -55,7 +55,10 @@ class IdleSkipper:
 
     @property
     def since(self) -> float | None:
-        """When the state last changed, or None while the node is busy. It can be another skipper's state."""
+        """When the state last changed, or None while the node is busy.
+
+        Another skipper can use this value as its state.
+        """
         return None if self._state is None else self._changed_at
 
     def end(self) -> None:

@@ -3,7 +3,7 @@
 A quarantined replica stays in its Raft group and keeps its files. It is not read, mirrored, split, merged or moved.
 While it is the leader, calls to its shard fail with XX001 (`shard/leader/quarantine.py`).
 
-Invariant: a tenure is quarantined either for its whole duration or not at all.
+Invariant: a tenure (one period of leadership) is quarantined either for its whole duration or not at all.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ async def store_quarantines(host: Host) -> None:
 
 
 async def accept_loss(host: Host, shard: ShardId) -> None:
-    """Lift the quarantine of the local replica, if any, first on disk. Raises StorageError, OSError."""
+    """Lift the quarantine of the local replica, if any: on disk, then in memory. Raises StorageError, OSError."""
     replica = host.find(shard)
     if replica is None or not (reason := replica.files.quarantine):
         return

@@ -1,4 +1,9 @@
-"""Ticks all Raft groups of a node from a single timer."""
+"""Ticks all Raft groups of a node from a single timer.
+
+A mostly idle node runs several ticks per wake-up. When the event loop runs late, followers get fewer ticks, so that a
+stall does not trigger needless elections. Idle groups *sleep*: they get no ticks, and share one heartbeat
+(`replica/sleep.py`).
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Allocates timestamps for all commits of a *turn*, which is one round of group commit.
 
-All commits of the turn prewrite first. A single request to the oracle then gets the timestamps for all of them (rule
-R1).
+All commits of the turn first *prewrite*: they mark their keys as pending, so that readers wait for them. A single
+request to the oracle then gets the timestamps for all of them (rule R1), and each commit continues in `Writer.stamp`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Writer:
-    """A commit that takes part in a turn. Its tenure may have ended before any of these methods is called."""
+    """A commit that takes part in a turn. Its leader may have stepped down before any of these methods is called."""
 
     @abstractmethod
     def prewrite(self) -> int:
@@ -29,14 +29,14 @@ class Writer:
 
     @abstractmethod
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Continue with the timestamps starting at index `first`.
+        """Continue the commit with its timestamps, which start at `timestamps[first]`.
 
-        The roster is at least as new as they are (rule R8).
+        The roster of live processes is at least as new as these timestamps (rule R8).
         """
 
     @abstractmethod
     def fail(self, error: DatabaseError) -> None:
-        """Handle an error: either the controller is unreachable, or `prewrite` or `stamp` raised it."""
+        """Handle an error: either the controller is unreachable, or `prewrite` or `stamp` failed."""
 
 
 class Allocation:

@@ -1,6 +1,9 @@
 """Handles the calls of large transactions and bulk loads, which send intents and files before COMMIT (`txn.bulk`).
 
-Streamed intents have no pending commit, so readers neither see them nor wait for them. Row locks exclude other writers.
+A large transaction *streams* its writes to the shard as intents (provisional values) while it runs. Streamed intents
+have no pending commit, so readers neither see them nor wait for them. Row locks exclude other writers. At COMMIT,
+`prewrite_large` adds the pending commit, and `order` proposes the commands that carry the files. Calls carry a *step*,
+a per-transaction sequence number by which the leader rejects delayed calls.
 
 Invariant: a key has at most one intent. An index entry has no lock of its own, so its next writer may arrive before the
 previous writer's `Finish`. The next writer then waits in `way_cleared`.
@@ -52,7 +55,7 @@ from shardforge.storage.rocksdb.waits import rate_at
 SAMPLED_VERSIONS: Final = 128
 """The number of versions sampled in a load's span to detect whether the load replaced any."""
 WAY_SECONDS: Final = 10.0
-"""How long a writer waits for another transaction's undecided commit. Only one that lost its locks takes this long."""
+"""How long a writer waits for another transaction's undecided commit. Only a commit that lost its locks is so slow."""
 
 
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:

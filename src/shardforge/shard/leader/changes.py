@@ -27,9 +27,9 @@ from shardforge.storage.changes import ChangeReader
 
 READERS_MAX: Final = limits.declare(__name__, "READERS_MAX", 8, small=1)
 READER_SECONDS: Final = limits.declare(__name__, "READER_SECONDS", 10.0, small=0.01)
-"""How long an unused reader is cached.
+"""How long an unused `ChangeReader` stays cached.
 
-It holds the keys from the change notes, which a hashed table needs repeatedly.
+A reader holds the changed keys that it has loaded, which the reads of a hashed table need repeatedly.
 """
 _SAMPLED_VERSIONS: Final = 4096
 _RESERVED_US: Final = 60_000_000
@@ -94,7 +94,7 @@ async def _forget(leader: Leader, question: tuple[int, ...]) -> None:
 
 
 async def ask_mark(leader: Leader, call: AskMark) -> Marked:
-    """Return a mark that follows all commits to the call's spans up to its timestamp."""
+    """Return a position in the log history (a *mark*) after all commits to the call's spans up to its timestamp."""
     await close(leader, Close(call.timestamp, wait=True, spans=call.spans))
     leader.check()
     return Marked(terms.mark_of(leader.engine, leader.machine.state))

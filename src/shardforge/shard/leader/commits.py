@@ -1,6 +1,8 @@
 """Implements the leader's side of COMMIT, up to the decision.
 
-`txn/commit.py` is the caller's side, and `endings` handles what follows the decision.
+`txn/commit.py` is the caller's side, and `endings` handles what follows the decision. A transaction's *anchor* is the
+key at which its commit record is stored. An *intent* is a replicated provisional write, and a *tenure* is a period in
+which one replica leads.
 
 A transaction that wrote to one shard sends `OnePhaseCommit`. The leader prewrites its keys, allocates a timestamp,
 validates its reads, and proposes one entry with the new versions.

@@ -21,7 +21,7 @@ BUSY_US = 60_000_000
 
 
 class DirtWatch:
-    """One tenure's view of the shard's generations of dirty prefixes."""
+    """One leader's view of the shard's generations of dirty prefixes."""
 
     def __init__(self, leader: Leader, now_us: int) -> None:
         self.swept = Timestamp(0)
@@ -46,7 +46,7 @@ class DirtWatch:
     def is_due(self, now_us: int) -> bool:
         """Whether starting a new generation is worth a log entry.
 
-        It is not for a few keys, which are cheap to sweep.
+        A generation of only a few keys is cheap to sweep, so it does not justify an entry.
         """
         leader = self._leader
         dirt, applied = leader.machine.dirt, leader.machine.applied

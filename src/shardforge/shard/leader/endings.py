@@ -1,5 +1,9 @@
 """Ends a transaction in a shard: resolves or removes its intents, and releases its locks.
 
+An *intent* is a stored provisional write, and to *resolve* it is to turn it into a row version. The transaction sends
+`Finish` once its outcome is known. `try_finish` ends a small transaction immediately, and `finish_slowly` ends any
+other in a task.
+
 Once a pending commit is COMMITTED, readers see its values immediately. They do not wait for the log entries that
 resolve its intents.
 """

@@ -63,7 +63,7 @@ QUEUE_MAX = 20_000
 OVERDUE_MAX = 100_000
 """The total by which a process's queues may exceed `QUEUE_MAX`. Beyond it, a sweep replaces the longest queue."""
 ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
-"""A sweep also replaces the longest queue beyond this many entries in total (about 100 MB), with many busy shards."""
+"""The limit on the entries of all queues together (about 100 MB). Beyond it, a sweep replaces the longest queue."""
 STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
 """Beyond this many stepping stones, the oldest ones are collected early."""
 FOLLOWERS_US = 5_000_000
@@ -138,7 +138,7 @@ class GarbageCollector:
         self._retention_us = retention_us
         self._lacks_space_here = lacks_space
         self._unsorted: list[deque[Superseded]] = []
-        """Entries of earlier tenures, to be moved to current queues. They may be millions, so `collect` moves a few."""
+        """Entries of earlier tenures, to be moved to current queues. There may be millions, so this is incremental."""
         self._ripe: dict[ShardId, list[Superseded]] = {}
         """The ripe entries taken from each shard's queue, in descending key order. No list is empty."""
         self._keys_taken = 0
@@ -149,7 +149,7 @@ class GarbageCollector:
         self._unswept: dict[ShardId, Timestamp] = {}
         """Shards that may have unqueued garbage, from before their tenure or up to the given timestamp."""
         self._awaited: dict[ShardId, Timestamp] = {}
-        """The horizon at which to sweep each shard: its first `unqueued_until`, so later ones cannot delay it."""
+        """The horizon at which to sweep each shard: its first `unqueued_until`, so later commits cannot delay it."""
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep left stepping stones, with a monotonic-clock deadline for removing them."""
         self._announced_us = retention_us
@@ -169,7 +169,7 @@ class GarbageCollector:
         self._seconds_to_pass = SWEEP_DELAY_SECONDS
 
     def adopt(self, leader: Leader) -> None:
-        """Register a new tenure. It knows only the spans in which earlier leaders may have left garbage."""
+        """Register a new tenure (period of leadership), and schedule a sweep for the garbage of earlier leaders."""
         self._watches[leader.replica.id] = DirtWatch(leader, self._now_us())
         self._unswept[leader.replica.id] = Timestamp(0)
 
@@ -279,7 +279,7 @@ class GarbageCollector:
             self._unsorted.append(lifted)
 
     def _sort_some(self) -> None:
-        """Prepend some of `_unsorted`, newest first, to their shards' queues, whose entries are mostly newer."""
+        """Move some entries from `_unsorted` to the front of their shards' queues, whose entries are mostly newer."""
         leaders = sorted(self._led.values(), key=lambda one: one.descriptor.span) if self._unsorted else []
         starts = [leader.descriptor.span.start for leader in leaders]
         for _ in range(SORTED_A_TURN):

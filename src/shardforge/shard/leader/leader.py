@@ -1,10 +1,11 @@
 """Defines `Leader`: the in-memory state of one tenure, and the basic operations that call handlers use.
 
-None of this state carries over to the next tenure.
+A *tenure* is a period in which one replica leads a shard with one lock table. None of this state carries over to the
+next tenure, which rebuilds the lock table by asking every process for its locks (a *lock reclaim*).
 
 Invariant: the lock table contains every lock that a live process believes it holds in the shard, unless that process
-has missed a lock reclaim since the lock was granted. So one comparison validates all of a transaction's locks (rule
-R4).
+has missed a lock reclaim since the lock was granted. So one comparison, in `stands`, validates all of a transaction's
+locks (rule R4).
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ class Holder:
         """The holder's age in ticks of `Orphans`."""
 
     def note_claim(self, key: bytes) -> None:
-        """Record that one of the locks is a claim, which is visible to the other holders of its guard."""
+        """Record that a lock is a *claim*, which exposes an uncommitted value to other writers (`calls/locks.py`)."""
         if self.claims is None:
             self.claims = ClaimIndex()
         self.claims.add(key)
@@ -147,7 +148,7 @@ class Leader(Tenure):
         self._call_tasks = leaders.call_tasks
         self.term = replica.led_term
         self.tenure = Timestamp(0)
-        """The timestamp that identifies the tenure. It is 0 until allocated at startup, and no calls arrive before."""
+        """The timestamp that identifies the tenure. It is 0 until it is allocated, and no calls arrive until then."""
         self.lock_epoch = Timestamp(0)
         """The timestamp of the last lock reclaim that took effect."""
         self.open = False
@@ -184,7 +185,7 @@ class Leader(Tenure):
         self.changed = Signal()
         """Signalled when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
         self._leased = 0
-        """The lease was held at some point after this timestamp was allocated."""
+        """The newest timestamp that can be read without checking the lease: it was held after that allocation."""
         self._fragmented = 0
 
     @property

@@ -1,6 +1,10 @@
 """Handles the calls that acquire and release row locks. A grant includes the row's newest committed version.
 
-`shard/calls/locks.py` defines the calls, and the terms *wish*, *claim* and *guard*.
+`shard/calls/locks.py` defines the calls. Only `LockRow` waits, so callers fall back to it for contended rows. Each call
+carries a *step*, a per-transaction sequence number by which the leader rejects delayed calls.
+
+A *wish* specifies the lock strength for a key depending on whether the key has a row. A *claim* is a lock that exposes
+an uncommitted value to other writers. Claims that may conflict are grouped under a common *guard* key.
 """
 
 from __future__ import annotations
@@ -101,7 +105,7 @@ class _Offers:
 
 
 def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
-    """Return the holder for a numbered call. Reject a call that a later one has overtaken: its caller has moved on."""
+    """Return the transaction's holder, and record `step` as its latest. Raises 40001 if a later step has arrived."""
     holder = leader.holder(txn)
     if step < holder.step:
         raise lost_locks()
@@ -168,7 +172,7 @@ def lock_run(leader: Leader, call: LockRun) -> RunLocked:
 
 
 def is_run_free(leader: Leader, txn: TxnId, keys: Sequence[bytes], strength: LockStrength) -> bool:
-    """Whether no other transaction holds any of the rows. This one may, after a restart or a duplicate call."""
+    """Whether no other transaction holds any of the rows. `txn` itself may, after a restart or a duplicate call."""
     locks = leader.locks
     if not locks.are_free(keys) and any(other != txn for key in keys for other, _ in locks.holders(key)):
         return False
@@ -349,7 +353,10 @@ def unlock(leader: Leader, call: Unlock) -> Done:
 
 
 def withdraw(leader: Leader, call: Withdraw) -> Done:
-    """Unlock, and also restore the rows that an abandoned call locked through entries, unless a later call came."""
+    """Unlock, and also undo the row locks that an abandoned `LockEach` took through index entries.
+
+    Those locks are undone only if no later call of the transaction has arrived.
+    """
     holder = leader.holders.get(call.txn)
     if holder is not None and holder.named is not None and holder.named[0] == holder.step == call.withdrawn:
         for key, before in holder.named[1].items():

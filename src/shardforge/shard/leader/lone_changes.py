@@ -220,7 +220,7 @@ class Batch(Writer):
             leader.pending.remove(commit)
         for key in self.locks:
             leader.locks.release(key, self.txn)
-        for draft in self.waiting:  # first, because a client may send its next change as soon as it has a response
+        for draft in self.waiting:  # before the responses, because a client may then send its next change at once
             lone.compute_again(draft)
         for draft in self._drafts:
             lone.conclude(draft, leader.receipts.answers.get(draft.txn, DECLINED))
@@ -299,7 +299,10 @@ class LoneChanges:
             self._turns.want()  # the pacing of turns depends on the number of changes
 
     def conclude(self, draft: Draft, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
-        """Record a change's final answer, even if it wrote nothing. Only the original call gets the `refusal`."""
+        """Record a change's final answer, even if it wrote nothing, and respond.
+
+        If `refusal` is given, the original call fails with that error, while duplicates of the call get `answer`.
+        """
         self.running.pop(draft.txn, None)
         self._leader.receipts.answers[draft.txn] = answer
         if draft.lone_wait is not None:

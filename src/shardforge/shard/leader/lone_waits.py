@@ -1,4 +1,7 @@
-"""Makes a lone change (`lone_changes`) wait for a row that another transaction holds or is committing.
+"""Makes a lone change wait for a row that another transaction holds or is committing.
+
+A *lone change* is a single-row transaction that the leader executes in one call (`lone_changes`). The leader may
+*decline* it, in which case it has no effect and its sender falls back to the general path.
 
 The change waits in the row's queue under its own transaction id, like any transaction. So queue order, `pg_locks` and
 deadlock detection need no special case for it. When it gets the row, the lone changes directly behind it join its

@@ -1,9 +1,10 @@
 """Cleans up what crashed processes and lost messages leave in a shard.
 
-That includes locks, pending commits, intents, commit records and the receipts of lone changes. The leader asks the
-processes of long-lived lock holders whether those transactions are still running. If other transactions are waiting,
-the request counts as a lock reclaim: a process that does not respond loses its locks. Intents without a holder are
-resolved according to their commit record, and aborted if there is none (rule R5).
+That includes locks, pending commits, intents, commit records and *receipts*, the stored results of single-row
+transactions (*lone changes*). On a timer, the leader asks the processes of long-lived lock holders whether those
+transactions are still running. If other transactions are waiting, the request counts as a *lock reclaim*: a process
+that does not respond loses its locks. Intents without a lock holder are resolved according to their commit record, and
+aborted if there is no record (rule R5).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ LATE_MAX: Final = 100_000
 
 
 class Orphans:
-    """One tenure's cleanup jobs. At most one instance of each job runs, and a later tick retries a failed job."""
+    """One leader's cleanup jobs. At most one instance of each job runs, and a later tick retries a failed job."""
 
     def __init__(self, leader: Leader, client: ShardClient, calls: Calls) -> None:
         self._leader = leader

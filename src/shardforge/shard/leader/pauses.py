@@ -24,7 +24,8 @@ def has_open_stream(leader: Leader) -> bool:
 async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
     """Wait until no load or large transaction is running, and block new ones until the context exits.
 
-    New work is not held back while a large transaction is still open. Raises 57P03 if one is open after `seconds`.
+    While a large transaction is open and not yet committing, new work is not blocked. Raises 57P03 if such a
+    transaction is still open after `seconds`.
     """
     began = leader.now()
     leader.pausing_loads += 1

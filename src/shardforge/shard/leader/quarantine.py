@@ -1,7 +1,8 @@
 """Lists the calls that a quarantined leader still serves. All others fail with XX001.
 
-See `shard/host/quarantine.py`. Every read, lock, commit, feed and backup needs a call to the leader, or
-`Leader.may_read` in the leader's process. A new call type is rejected by default, until it is listed here.
+A replica is quarantined if it may silently return wrong rows (`shard/host/quarantine.py`). Every read, lock, commit,
+feed and backup needs a call to the leader, or `Leader.may_read` in the leader's process. A new call type is rejected by
+default, until it is listed here.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from shardforge.shard.calls.reads import ScanPastDamage, ScanSpans
 from shardforge.shard.calls.stored import AskTally, Describe, LandmarksIn, Measure
 
 _ENDINGS: Final = (Finish, ForgetRecords, Inquire, ListPending, Settle, UndoPrewrite, Unlock, FindReceipt)
-"""Without these calls, other shards would wait forever for the outcomes of transactions."""
+"""The calls that end transactions or report their outcomes. Without them, other shards would wait forever."""
 _ESTIMATES: Final = (Describe, Measure, AskTally, LandmarksIn)
 ANSWERED: Final = frozenset[type]((*_ENDINGS, *_ESTIMATES, ScanPastDamage))
 
@@ -37,7 +38,7 @@ def refusal(shard: ShardId, reason: str, *, is_own: bool = True) -> StorageError
 def restricted(
     handlers: Mapping[type, Handler[Any]], shard: ShardId, reason: str, *, is_own: bool
 ) -> dict[type, Handler[Any]]:
-    """Return the handlers of a quarantined tenure."""
+    """Return the handlers of a quarantined leader, which reject every call that is not allowed here."""
 
     def refuse(leader: object, call: object) -> Handled[Any]:
         if isinstance(call, ScanSpans) and call.is_salvage:

@@ -89,7 +89,10 @@ def _admit(leader: Leader, timestamp: Timestamp) -> None:
 
 
 def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
-    """Return the read index for a timestamp, and send the follower the commit index. This waits for no commit."""
+    """Return the log index that a follower must apply to read at a timestamp, and send it the commit index.
+
+    This does not wait for pending commits, but lists them in the response.
+    """
     _admit(leader, call.timestamp)
     leader.replica.group.tell_commits(call.owner)
     commits = [commit for commit in leader.pending.commits.values() if commit.hides_from(call.timestamp)]

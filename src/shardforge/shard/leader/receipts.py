@@ -1,5 +1,8 @@
 """Keeps the results of lone changes until their senders confirm them (rule R5).
 
+A *lone change* is a single-row transaction that the leader executes in one call (`lone_changes`). Its result is stored,
+so that a sender whose response was lost can ask again, even in a later *tenure* (period of leadership).
+
 Each log entry of lone changes stores one *receipt* with their answers, and a new tenure loads all receipts. A sender
 confirms an answer in its next call, or when the leader asks. The leader then keeps only the sender's newest confirmed
 id, and declines any older call that it does not know. Such a call is either a late duplicate, or was overtaken and

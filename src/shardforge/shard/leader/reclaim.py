@@ -1,7 +1,11 @@
 """Starts a tenure with a *lock reclaim*: the new leader asks every process for its locks (rule R6).
 
-A process that does not respond in time loses its locks in this shard. This is recorded in the shard's replicated
-ledger, because otherwise the next leader would restore the lost locks. Processes that respond are not recorded.
+A *tenure* is a period in which one replica leads with one in-memory lock table. `begin_tenure` first rebuilds the
+pending commits from the shard's intents, and allocates the timestamp that identifies the tenure. It then collects the
+locks of every live process, and finally opens the shard to transactions.
+
+A process that does not respond in time loses its locks in this shard. This is recorded in the shard's replicated state
+(its *ledger*), because otherwise the next leader would restore the lost locks. Processes that respond are not recorded.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0
 FORMER_LEADER_SECONDS: Final = 0.2
-"""The shorter timeout for the previous leader, if it lost the shard by being unresponsive and still is."""
+"""The shorter timeout for the previous leader's process, if that node is still unresponsive."""
 BACKOFF: Final = Backoff(0.02, 1.0)
 
 log = logging.getLogger("shardforge.shard")
@@ -59,7 +63,11 @@ class ReclaimedLock(msgspec.Struct, frozen=True, array_like=True):
 LOCK_RECLAIM: Final = Method(
     "shard.roll_call", tuple[int, Location, int], tuple[list[ReclaimedLock], bool], ANSWER_SECONDS
 )
-"""Asks the process with a given incarnation for one page of its locks, and whether more pages follow."""
+"""Asks a process for one page of its locks, and whether more pages follow.
+
+The arguments are the process's incarnation (its id in the roster of live processes), the leader's location, and the
+page number.
+"""
 LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
 """Asks a process which of the given transactions are still running."""
 

@@ -1,4 +1,9 @@
-"""Rebuilds a new leader's pending commits from the shard's intents, so that readers wait for them (rules R2, R5)."""
+"""Rebuilds a new leader's in-memory state from the shard's engine, before it serves (`reclaim`).
+
+An *intent* is a stored provisional write. Each transaction with intents gets a pending commit again, so that readers
+wait for its outcome (rules R2, R5). The *receipts*, which are the stored results of single-row transactions, are loaded
+too.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,7 @@ def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
-    """Load the receipts of earlier tenures. A corrupt shard with no other replica continues without them. May yield."""
+    """Load the receipts of earlier leaders. A corrupt shard with no other replica continues without them. May yield."""
     try:
         receipts.inherit(mvcc.receipts(Sparse(shard.engine)))
     except DamageError:
@@ -148,7 +153,7 @@ def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[byt
 
 
 async def add_in_steps(pending: Pending, commit: PendingCommit) -> bool:
-    """Add a pending commit with many keys, yielding as needed. Return False if an undecided commit has one of them."""
+    """Add a pending commit with many keys, yielding as needed. Return False if another undecided commit has a key."""
     pending.open(commit)
     for start in range(0, len(commit.keys), INTENTS_A_TURN):
         if start:

@@ -15,7 +15,7 @@ from shardforge.shard.leader.work_sample import WorkSample
 
 
 class RequestRate:
-    """The request counters of one tenure."""
+    """The request counters of one leader."""
 
     def __init__(self) -> None:
         self.requests = 0

@@ -19,7 +19,10 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
 KEYS_A_STEP = limits.declare(__name__, "KEYS_A_STEP", 500, small=2)
-"""Applying a step takes a few milliseconds, as each key is read, removed and written. Each step also costs a sync."""
+"""The keys in one step. Applying it takes a few milliseconds, as each key is read, removed and written.
+
+Each step also costs a sync.
+"""
 BYTES_A_STEP = limits.declare(__name__, "BYTES_A_STEP", 2 << 20, small=300)
 """Limits the keys in a step when their values are large."""
 

@@ -1,4 +1,9 @@
-"""Manages a node's tenures: starts one when a replica becomes leader, and ends it when the replica stops leading."""
+"""Manages a node's *tenures*: the periods in which its replicas lead their shards.
+
+Each tenure is one `Leader`. It starts when a replica becomes leader, and serves transactions once it has collected the
+existing locks from all processes (`reclaim`). It ends when the replica stops leading, when the shard is split or
+merged, or when the replica's quarantine changes.
+"""
 
 from __future__ import annotations
 
@@ -128,7 +133,7 @@ class Leaders:
 
     def _on_change(self, replica: Replica) -> None:
         self._authority.on_change(replica)
-        if replica.id == META_SHARD:  # its quarantine applies to the others
+        if replica.id == META_SHARD:  # the meta shard's quarantine applies to all other shards
             for one in [one for one in self.led.values() if one.quarantine != quarantine_of(self.host, one.replica)]:
                 self.renew(one)
         shard, leader = replica.id, self.led.get(replica.id)

@@ -42,7 +42,7 @@ class SpanResolution:
         """The number of keys resolved since a pause was last considered."""
 
     def begin(self) -> None:
-        """Start the resolution in a task of the tenure."""
+        """Start the resolution in a background task of the leader."""
         if self._commit is not None:
             self._commit.resolve_first = self._order
         _ = self._leader.tasks.spawn(self._run())

@@ -41,7 +41,7 @@ async def tally(leader: Leader, call: AskTally) -> Tallied:
 
 
 async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
-    """Read raw engine contents. The tenure is checked afterwards, because a split may have moved keys away."""
+    """Read raw engine contents. Leadership is checked afterwards, because a split may have moved keys away."""
     pairs, more = await run_preemptible(mvcc.portion, leader.engine.scan(call.start, call.end), call.count_max)
     leader.check()
     return Portion(pairs, more)

@@ -1,9 +1,9 @@
 """Implements *watches*, which record a shard's committed keys at its leader for a change feed in any process.
 
 A watch collects a *hint* (timestamp and key) for each committed write to its spans. Its *watcher* pulls the hints.
-After a pull, the first new hint wakes the watcher, so no polling is needed. A watch ends with its tenure, when it has
-too many hints, or when its watcher is gone. The next pull creates a new watch, which reports the timestamp from which
-it is complete. So a slow or lost watcher never slows down writers.
+After a pull, the first new hint wakes the watcher, so no polling is needed. A watch ends when its leader steps down,
+when it has too many hints, or when its watcher is gone. The next pull creates a new watch, which reports the timestamp
+from which it is complete (its `floor`). So a slow or lost watcher never slows down writers.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Watcher(Protocol):
     def wake(self, overflowed: int) -> None:
         """Called when a watch has new hints.
 
-        `overflowed` is its number if it ended with too many hints, otherwise 0.
+        `overflowed` is the watch's number if it ended with too many hints, otherwise 0.
         """
         ...
 

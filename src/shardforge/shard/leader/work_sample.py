@@ -16,7 +16,7 @@ from shardforge.shard.locks.claims import is_claim
 
 PIECES_MAX: Final = 512
 KEYS_MAX: Final = 64
-"""A piece with more keys is represented by a random sample of this size."""
+"""A sampled unit of work (a *piece*) with more keys keeps only a random sample of this size."""
 
 
 class SampledRequest(NamedTuple):
@@ -61,5 +61,8 @@ class WorkSample:
 
 
 def _sorted_rows(keys: Iterable[bytes]) -> list[bytes]:
-    """Sort keys, omitting claims. A claim's key extends another key, and a split point must not fall inside that."""
+    """Sort keys, omitting those of claims (`locks/claims.py`).
+
+    A claim's key extends another key, and a split point must not fall inside that other key.
+    """
     return sorted([key for key in keys if not is_claim(key)])

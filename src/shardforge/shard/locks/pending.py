@@ -40,9 +40,9 @@ class Phase(enum.Enum):
     """The state of a pending commit."""
 
     PREWRITTEN = enum.auto()
-    """The writes exist only in this tenure's memory. They are logged together with the decision."""
+    """The writes exist only in this leader's memory. They are logged together with the decision."""
     PREPARED = enum.auto()
-    """The writes are intents, or have been proposed as intents. The commit record at the anchor decides the outcome."""
+    """The writes are stored or proposed as intents. The commit record, at the key `anchor`, decides the outcome."""
     ENDING = enum.auto()
     """The outcome is known. The commit's files are being ingested, or its aborted intents are being removed."""
     COMMITTED = enum.auto()
@@ -201,7 +201,7 @@ class PendingWatcher:
 
     @abstractmethod
     def end(self) -> None:
-        """Called when the tenure ends. The pending commits are about to be dropped, although they may be undecided."""
+        """Called when the leader steps down. The pending commits are about to be dropped, even if undecided."""
 
 
 class Pending:
@@ -210,7 +210,7 @@ class Pending:
     def __init__(self, writer_of: Callable[[bytes], TxnId | None]) -> None:
         """`writer_of` returns the transaction with an intent on a key.
 
-        Its DamageError can propagate from any lookup.
+        It may fail with DamageError, which then propagates from any lookup.
         """
         self._writer_of = writer_of
         self.with_spans: list[PendingCommit] = []
@@ -233,10 +233,10 @@ class Pending:
         return any(self.on(key) is not None for key in keys) if self.with_spans else self.by_key.has_any(keys)
 
     def add(self, commit: PendingCommit) -> bool:
-        """Add a pending commit on all its keys. If any key has another undecided commit, add none and return False.
+        """Add a pending commit on all its keys. If any key has another undecided commit, add nothing and return False.
 
-        A committed one is not a conflict. Its resolution precedes any later command in the log, and it stays chained
-        below the new one for readers at earlier timestamps.
+        A COMMITTED pending commit is not a conflict. Its resolution precedes any later command in the log, and it stays
+        chained below the new commit for readers at earlier timestamps.
         """
         self.open(commit)
         if self.extend(commit, commit.keys):

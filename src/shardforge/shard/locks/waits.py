@@ -187,7 +187,10 @@ class LockWaits:
             self._is_searching = False
 
     def _leads_on(self, wait: Wait) -> bool:
-        """Whether a search is needed. It is not in the common case of one blocking holder that is not waiting here."""
+        """Whether a deadlock search from this wait is needed.
+
+        No search is needed in the common case of one blocking holder that is not itself waiting on this node.
+        """
         request = wait.request
         if wait.table is None or len(request.queue.holders) != 1 or wait.may_overtake():
             return True

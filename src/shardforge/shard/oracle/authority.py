@@ -1,9 +1,11 @@
 """Implements the controller's side of timestamp allocation and membership, on the meta shard's leader.
 
 The controller responds only while it holds the meta shard's lease. It allocates timestamps only up to a durable upper
-bound (the *window*), and extends that bound well in advance. It allocates none until `timekeeper` has set the cluster
-time and the timeline segment for that time is durable. A process that has not renewed its lease for `DEAD_SECONDS` is
-removed from the roster.
+bound (the *window*), and extends that bound well in advance. Allocation starts only after `timekeeper` has set the
+cluster time, and the *timeline*, which maps timestamps to wall time, has a durable segment for that time.
+
+The *roster* lists the live processes. A process joins it under a new *incarnation* number, and then renews a lease. A
+process that has not renewed its lease for `DEAD_SECONDS` is removed from the roster.
 
 Invariant: an unresponsive process has stopped serving, by its own clock, before it is removed from the roster.
 """
@@ -40,7 +42,10 @@ LEASE_SECONDS: Final = 3.0
 DEAD_SECONDS: Final = 4.0
 TICK_SECONDS: Final = 0.5
 CUT_OFF_SHARE: Final = 0.25
-"""The rate at which silence counts if a broken link is the cause, since the controller may be the node to exclude."""
+"""The time without a renewal counts only at this rate for a node that a broken link has cut off.
+
+In that case the controller itself may be the node to exclude.
+"""
 
 log = logging.getLogger("shardforge.cluster")
 

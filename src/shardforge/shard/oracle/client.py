@@ -1,8 +1,11 @@
 """Fetches timestamps from the controller, and caches the latest roster and timeline for one process.
 
-All requests made before the next frame is sent share one message. A request never joins a message that was already
-sent, because that response could miss a commit that has been acknowledged since. In the controller's own process,
-allocating a timestamp is a function call.
+The *controller* is the meta shard's leader. The *roster* lists the live processes, and the *timeline* maps timestamps
+to wall time. Both arrive with the controller's responses.
+
+All requests made before the next batch of messages (a *frame*) is sent share one message. A request never joins a
+message that was already sent, because that response could miss a commit that has been acknowledged since. In the
+controller's own process, allocating a timestamp is a function call.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ class Oracle:
         """The members of `roster`."""
         self.horizon = Horizon()
         self.timeline = Timeline()
-        """Covers every timestamp that this process has allocated."""
+        """Maps timestamps to wall time. It covers every timestamp that this process has allocated."""
         self.listeners: list[Callable[[], None]] = []
         """Callbacks that run when the roster changes."""
         self._authority = authority
@@ -161,7 +164,10 @@ class Oracle:
         return (await later.wait())[0]
 
     def allocate(self, count: int, reply: Reply[Sequence[Timestamp]]) -> None:
-        """Allocate `count` increasing timestamps and pass them to `reply`. The roster is then at least as new."""
+        """Allocate `count` increasing timestamps and pass them to `reply`.
+
+        `roster` is then at least as new as they are.
+        """
         found = self._authority.try_several(count)
         if found is not None:
             self.last = found[-1]

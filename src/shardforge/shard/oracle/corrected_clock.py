@@ -12,7 +12,7 @@ from shardforge.shard.oracle.cluster_time import JUMP_US, base_of
 TRUSTED_US: Final = TOLERANCE_US - JUMP_US
 """The machine's clock is used while it is within this distance of the cluster's time, as last passed to `follow`."""
 UNCHECKED_US: Final = 1_000
-"""A clock that was right is not rechecked until it advances this far. A jump is missed only if it is this small."""
+"""A clock that was right is rechecked only after it has advanced this far. Only a smaller jump can be missed."""
 
 
 class CorrectedClock:

@@ -3,7 +3,7 @@
 The controller reads every node's clock before its first timestamp, when its own clock has jumped, and once a second.
 The clocks of the *jurors*, the nodes with a replica of the meta shard, determine the time. A controller whose clock is
 wrong transfers leadership to another voter. If that is not possible, it uses the jurors' time. Each node receives the
-result and adjusts its `CorrectedClock`.
+result and adjusts its `CorrectedClock`. Clocks are compared by their *base*: wall time minus monotonic time.
 
 Invariants:
 - No timestamp is derived from a clock that has not been compared since it last jumped.
@@ -44,11 +44,18 @@ from shardforge.shard.timeline.timeline import SLOWNESS
 ROUND_SECONDS: Final = 1.0
 AGAIN_SECONDS: Final = 0.02
 ALONE_NS: Final = 1_500_000_000
-"""After this long without a time, a minority of responses suffices. Raft avoids broken links, but these RPCs cannot."""
+"""After waiting this long for a majority of the clock readings, the controller sets the time from a minority.
+
+Raft traffic is routed around broken links, but these RPCs are not.
+"""
 HAND_OVER_SECONDS: Final = 0.5
-"""All waits for the time are short, because no process can renew its lease before the controller's first timestamp."""
+"""How long the controller waits for a leadership transfer before it compares the clocks again.
+
+Like all waits for the time, it is short, because no process can renew its lease before the controller's first
+timestamp.
+"""
 HAND_OVERS_MAX: Final = 3
-"""After this many consecutive leadership transfers have failed or come back, the controller stays."""
+"""After this many consecutive leadership transfers have failed or come back, the controller keeps its role."""
 STAY_NS: Final = 60 * 10**9
 """How long the controller then waits before it tries another transfer."""
 READINGS_MAX: Final = 4

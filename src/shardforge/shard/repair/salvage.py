@@ -60,7 +60,10 @@ from shardforge.storage.wal.salvage import SalvagedLog, rewrite_log
 WRITES_KEPT: Final = 1000
 """The maximum number of writes of lost commits that are saved for operators."""
 AHEAD_US: Final = 60_000_000
-"""The meta shard's log also holds the timestamp window. If that is lost, no timestamp was further ahead than this."""
+"""How far ahead of the current time the oracle's upper bound is set after the meta shard's log was corrupt.
+
+That log holds the previous bound. No timestamp was ever further ahead than this.
+"""
 
 
 class Loss(NamedTuple):

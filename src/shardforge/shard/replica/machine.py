@@ -52,7 +52,10 @@ STEP_BYTES = limits.declare(__name__, "STEP_BYTES", 4 << 20, small=1000)
 RUN_BYTES = limits.declare(__name__, "RUN_BYTES", 32 * 1024, small=300)
 """A follower applies small entries in one batch, up to this many bytes."""
 WRITE_BYTES = 64
-"""A mirror's overhead per write, in addition to the value. Deletions and most index entries have no value."""
+"""The bytes charged per write, besides its value, in the batch sizes that the `WriteWatcher` receives.
+
+Deletions and most index entries have no value.
+"""
 STOPPED_SECONDS = 0.005
 """The polling interval while the engine is throttling or stalling writes."""
 DEAD_SHARE_MAX = 0.75
@@ -301,7 +304,7 @@ class StateMachine:
         return writes
 
     def _announce(self, application: Application, index: int, writes: Batch) -> None:
-        """Notify the watcher of a batch before it is written, so that no mirror sees a write that was not announced."""
+        """Notify the watcher of a batch before writing it, so that other processes see no unannounced write."""
         if self.watcher is None:
             return
         if application.files or application.merged or application.divided is not None:

@@ -146,11 +146,11 @@ class MergeCopy:
 
 
 async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
-    """Return a command that clears the neighbour's span in the left shard's `engine`, except for its own versions.
+    """Return a command that clears the neighbour's span in the left shard's `engine`, sparing that shard's versions.
 
     Releases up to 0.6.0 accepted a shard boundary that has an existing key as its prefix. The left shard then stored
-    that key's later versions inside the neighbour's span. A replica created from a snapshot may lack them, so the
-    command also carries one page of the newest ones.
+    that key's later versions inside the neighbour's span. A replica created from a snapshot may lack those versions, so
+    the command also carries one page of the newest of them.
     """
     at = clearing.span.start
     start, end = mvcc.versions_of(at, clearing.span.end)

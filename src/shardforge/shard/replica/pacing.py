@@ -1,8 +1,9 @@
 """Computes the *gap*: the minimum delay between two rounds of group commit (*turns*) in a process.
 
 The gap grows while the CPU core is saturated, so that more commits share each log entry. A gap is useless if all
-writers are already waiting long before it ends, as with a single writer that runs concurrently with a long query. So it
-also shrinks unless commands arrive in its second half and join others.
+writers are already waiting long before it ends, as with a single writer that runs concurrently with a long query. So
+the gap also shrinks, unless a *late* command (one that arrives in the gap's second half) has joined other commands.
+`turns` recomputes the gap at most once per `TICK_NS`.
 
 PURE.
 """

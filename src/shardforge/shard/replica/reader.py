@@ -69,7 +69,7 @@ class VersionReader:
         self.readable = readable
         self.gaps = gaps
         self.recent: RecentVersions | None = None
-        """Versions that a scan must overlay on the engine's. Only a mirror has them."""
+        """Versions that a scan must overlay on the engine's. Only a reader of another process's replica has any."""
         self._outline = Outline(readable)
         self._cache = cache
 
@@ -137,7 +137,7 @@ class ShardReader(VersionReader):
     def is_current(self) -> bool:
         """Whether the reader is still valid.
 
-        It is not once the replica was split, merged, replaced, removed, found corrupt or quarantined.
+        A reader becomes invalid when its replica is split, merged, replaced, removed, found corrupt or quarantined.
         """
         machine = self.machine
         if machine.descriptor is not self.descriptor or machine.engine is not self.engine or machine.files.quarantine:

@@ -261,7 +261,10 @@ class Repair:
         await blocking.run(staged.close)
 
     async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
-        """Stop the repair and install a Raft snapshot, which also fixes the data and skips what `_fetch` waits for."""
+        """Stop the repair and install a Raft snapshot instead.
+
+        The snapshot also replaces the corrupt data, and it skips the entry that `_fetch` may be waiting for.
+        """
         damage, self._leaps = self._machine.engine.damage, True
         try:
             await self.close()

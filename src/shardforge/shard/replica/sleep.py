@@ -3,6 +3,10 @@
     leader's node    BEAT(sent_at, run, [(shard, term, last index), ...])  ->
                      <-  ECHO(sent_at, run, [refused shard, ...])             follower's node
 
+A sleeping replica gets no Raft ticks. A leader falls asleep after `IDLE_US` without new entries, and its followers do
+so when a beat lists their group. A follower that cannot sleep refuses, which wakes the leader. If beats stop, the
+followers wake a few at a time and hold elections.
+
 Every beat lists all sleeping groups, so beats and their responses (*echoes*) may be lost, duplicated or reordered. The
 rules are in `raft.sleep`.
 
@@ -206,7 +210,10 @@ class Sleep:
         self._peers.add(META_SHARD, [echo])
 
     def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
-        """Put the followers that a beat lists to sleep, and wake the sender's others. Return the shards that refuse."""
+        """Put the followers that a beat lists to sleep, and wake the sender's other followers on this node.
+
+        Return the listed shards that refuse to sleep.
+        """
         sleeping: dict[ShardId, GroupMember] = {}
         refused = []
         for shard, term, index in decode(beat.context, _NAMED):
@@ -246,9 +253,9 @@ class Sleep:
                     member.rouse()
 
     def _waits_for_meta(self, link: _Link) -> bool:
-        """Whether these followers should wait for the meta shard's election.
+        """Whether these followers should wait for the meta shard's election before they wake.
 
-        A new leader needs a timestamp to serve.
+        Their new leaders could not serve anyway without a timestamp from the meta shard's leader.
         """
         meta = self._find(META_SHARD)
         if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:

@@ -44,7 +44,10 @@ def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
 
 
 def stands_for(announced: Snapshot, term: int, staged: Engine) -> bool:
-    """Whether a follower's state can substitute for the leader's. The leader may lack later entries of other terms."""
+    """Whether a state fetched from a follower can substitute for the snapshot that the leader announced.
+
+    A newer state must end in the leader's `term`, because the leader may lack later entries of other terms.
+    """
     state = applied_of(staged)
     return state.index == announced.index or (state.index > announced.index and state.term == term)
 

@@ -1,9 +1,10 @@
-"""Lets a reader wait for a busy local leader's pending commits by polling shared memory instead of calling it.
+"""Lets a reader wait for a busy leader's pending commits by polling shared memory instead of calling the leader.
 
-A call would wait for the same commits, and would add load to the leader when it is busiest.
+This applies to a leader in another process of this machine, which the reader reads through a `LeaderMirror`. A call
+would wait for the same commits, and would add load to the leader when it is busiest.
 
-Invariant: this only delays a reader. Afterwards the reader retries its local copy, and calls the leader if the copy
-still cannot serve the read.
+Invariant: this only delays a reader. Afterwards the reader retries the mirror, and calls the leader if the mirror still
+cannot serve the read.
 """
 
 from __future__ import annotations

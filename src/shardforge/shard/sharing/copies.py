@@ -1,4 +1,10 @@
-"""Provides what transactions need to read on their own machine: a snapshot, and local replicas that can serve it."""
+"""Provides what transactions need to read on their own machine: a snapshot, and local replicas that can serve it.
+
+A *copy* is a replica on this machine that is read instead of calling the shard's leader: a follower in this process, or
+another process's replica, which is read through a *mirror*. A copy is opened once its shard is read often enough.
+Before a follower can serve a timestamp, it must apply the *read index*: the log index that the leader reports for that
+timestamp.
+"""
 
 from __future__ import annotations
 
@@ -77,16 +83,16 @@ class Copies:
 
     def _on_controller(self, state: ControllerState) -> None:
         if self._machine is not None:
-            # first, because publishing the lease marks the timestamp as valid.
+            # Publish the timestamp first, because publishing the lease marks it as valid.
             state.timestamps.watch(self._machine.own.post_timestamp)
             state.lease.watch(self._machine.own.post_lease)
 
     # ---- copies ----------------------------------------------------------------------------------
 
     def prepare(self, shard: Shard, timestamp: int) -> Later[Done] | None:
-        """Start making a shard's copy readable at a timestamp.
+        """Start making a shard's copy readable at a timestamp, and return a future for the end of that attempt.
 
-        Return None if it already is, or the leader is faster.
+        Return None if there is nothing to wait for: the copy is already readable, or calling the leader is faster.
         """
         copy = shard.copy
         if copy is None:

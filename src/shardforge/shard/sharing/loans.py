@@ -1,8 +1,9 @@
 """Implements *loans*: the owner's side of sharing a replica with the other processes of its machine.
 
-While a replica is *lent*, its engine makes its writes visible to mirrors, and the owner publishes notes about them on a
-board in shared memory (`shard/copies/boards.py`). A loan costs one system call per entry, so it lasts only while
-readers renew it.
+Those processes open the replica's files read-only, as *mirrors*. While a replica is *lent*, its engine makes its writes
+visible to them, and the owner publishes *notes* about the writes on a *board*, a ring buffer in shared memory
+(`shard/copies/boards.py`). A leader also publishes its pending commits and its lease. A loan costs one system call per
+entry, so it lasts only while readers renew it.
 
 Invariant: a loan ends before its replica changes in any way that the notes cannot describe.
 """
@@ -30,7 +31,10 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.application import Application
 
 LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0)
-"""Requests a loan of a shard's replica at an epoch. The last argument is the tenure in which it must lead, or 0."""
+"""Requests a loan of a shard's replica at an epoch.
+
+The last argument is the tenure (period of leadership) in which the replica must lead, or 0 if it need not lead.
+"""
 KEEP: Final = Method("copies.keep", ShardId, NOTHING, 1.0)
 """Renews a loan, because a mirror of the shard is still open."""
 LOAN_SECONDS: Final = 10

@@ -24,8 +24,8 @@ class Machine:
     def __init__(self, node: NodeId, memory: MachineMemory, name: int) -> None:
         """Take over this process's page. This must happen before the process opens its replicas.
 
-        `name` is a random number of `NAME_BITS` bits. It seeds the boards' generations, so that they differ from those
-        on a cloned machine.
+        `name` is a random number of `NAME_BITS` bits. It seeds the generation numbers of the page's ring buffers
+        (`copies/boards.py`), so that they differ from those on a cloned machine.
         """
         self.pages = [Page(page) for page in memory.pages]
         self.own = self.pages[memory.place]

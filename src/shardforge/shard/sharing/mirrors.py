@@ -1,5 +1,8 @@
 """Opens, updates and closes *mirrors*: readers for frequently read replicas of other processes on this machine.
 
+One task per mirror asks the replica's owner for a *loan* (`loans`), and opens the replica's files read-only. It then
+polls the change records (*notes*) that the owner publishes in shared memory, and periodically renews the loan.
+
 A mirror has to process every write to its shard, and holds memory and open files. So it is kept only while it is read
 often enough.
 """

@@ -1,7 +1,8 @@
 """Fetches the read index for a follower on this machine, and waits until the follower has applied it.
 
-Only the process that owns the follower asks the leader. The other processes ask the owner, so a machine shares one
-request.
+A *read index* is the log index that a follower must apply before it can serve reads at a timestamp. Only the process
+that owns the follower asks the leader. The other processes ask the owner, so a machine shares one request. Concurrent
+readers in a process also share a request, which is called a *round*.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def _lagging() -> ConsensusError:
 class _Questions:
     """The read index requests for one shard.
 
-    It does not reference the copy, which would keep a closed mirror's files.
+    This object does not reference the shard's copy, because that would keep the files of a closed mirror open.
     """
 
     def __init__(self, owner: ReadIndexes, shard: Shard) -> None:

@@ -1,8 +1,9 @@
 """Gets snapshot timestamps: the controller's last timestamp, read at some point after the statement started.
 
-On the controller's machine, that timestamp is in shared memory. Elsewhere it takes a request, which also fetches the
-read indexes of the shards that the controller's process leads. While several processes of a machine need snapshots, the
-first process makes the requests for all of them.
+On the controller's machine, that timestamp is in shared memory. Elsewhere it takes a request. For the shards that the
+controller's process leads, the request also fetches the *read index*, which a local follower (a *copy*) must apply
+before it can serve that timestamp. While several processes of a machine need snapshots, the first process makes the
+requests for all of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Implements the receiving side of a snapshot: pulls another node's pinned state into a staging engine."""
+"""Implements the receiving side of a snapshot: pulls another node's pinned state into a staging engine.
+
+The sender *pins* a state to keep it readable while it is pulled (`pins`). The state is pulled as files if possible, and
+otherwise as key-value pairs. `transfer` describes the messages.
+"""
 
 from __future__ import annotations
 

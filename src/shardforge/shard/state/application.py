@@ -1,4 +1,4 @@
-"""Applies an entry's commands to the engine.
+"""Applies an entry's commands to the engine. `command` lists the commands and their effects.
 
 Applying an entry produces one engine batch, which includes the applied index. `apply` is a pure function of the engine
 and the entry, so every replica, and every replay after a crash, produces the same batch and the same outcomes.
@@ -7,6 +7,9 @@ A command that carries the term of its pending commits is rejected in an entry o
 leader validated it (rule R1). In a shard that was split, a command with a key outside the span is rejected too, because
 that key now belongs to another shard. Inside a `Run` of an old log, a command carries the Run's `merge_attempt` instead
 of a term.
+
+An *intent* is a provisional write, and a *parcel* stores all intents of a small transaction as one pair (`parcels`).
+The *anchor* is the key at which a transaction's commit record is stored.
 
 PURE.
 """
@@ -101,8 +104,8 @@ def nothing_prepared(_: TxnId) -> None:
 class Application:
     """Builds the engine batch for one entry, and collects the changes that readers must learn of.
 
-    `_intents`, `_parcels` and `_records` hold the writes of earlier commands in the entry, which the engine lacks so
-    far.
+    `_intents`, `_parcels` and `_records` hold the writes of the entry's earlier commands, which are not in the engine
+    yet.
     """
 
     def __init__(

@@ -2,6 +2,10 @@
 
 One Raft entry carries the commands of one group commit, in order. `application` applies them.
 
+An *intent* is a provisional write, and its `floor` is a lower bound on the commit timestamp. The *anchor* is the key at
+which a transaction's commit record is stored. A *lone change* is a single-row transaction that the leader executes in
+one call, and a *receipt* stores the results of a batch of them.
+
     Commit         writes the versions of a single-shard transaction
     CommitEach     writes the versions of lone changes, each at its own timestamp, and their receipt
     Prepare        writes the intents of a multi-shard transaction
@@ -10,7 +14,7 @@ One Raft entry carries the commands of one group commit, in order. `application`
     Resolve        turns intents into versions, or removes them
     Forget         removes a commit record that is no longer needed
     Collect        removes versions or receipts that are no longer needed
-    Age            forgets the dirty prefixes whose garbage has been collected (`dirt`)
+    Age            forgets the dirty prefixes whose garbage has been collected (`dirty_prefixes`)
     Soil           marks prefixes as dirty, because an ingested file replaced versions there
     Clear          removes all versions in spans that are no longer used
     Window         raises the upper bound of the timestamp oracle (meta shard)
@@ -297,7 +301,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Records that processes missed a lock reclaim, and removes such records for the `dead` ones."""
+    """Records that processes lost their locks by not responding to a leader, and removes such records for `dead`."""
 
     lock_epoch: Timestamp
     incarnations: Sequence[int]
@@ -305,7 +309,7 @@ class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """Replaces the roster. It is rejected unless the current roster has the version `follows`."""
+    """Replaces the roster of live processes. It is rejected unless the current roster has the version `follows`."""
 
     follows: int
     roster: Roster

@@ -14,7 +14,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     version: int = 0
     members: dict[int, NodeId] = {}
-    """The node of each incarnation."""
+    """The node of each live process, by *incarnation*: the number that the process got when it joined."""
     last_incarnation: int = 0
 
     def incarnation_at(self, node: NodeId) -> int:
@@ -28,7 +28,10 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     collected: Timestamp = Timestamp(0)
     """A reader below this timestamp may miss versions of tables that still exist."""
     missed: dict[int, Timestamp] = {}
-    """For each process, the last lock reclaim that it missed. Its earlier locks are lost (rule R6)."""
+    """For each process, the last lock reclaim (a leader's request for its locks) that it failed to answer.
+
+    The locks that it acquired before then are lost (rule R6).
+    """
     roster: Roster = Roster()
     """Used only in the meta shard."""
 

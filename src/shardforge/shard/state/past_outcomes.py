@@ -1,7 +1,8 @@
-"""Derives the outcomes of commands that a replica has skipped from a later state that another node has sent.
+"""Derives the outcomes of commands that a replica has skipped, using a later state that another node has sent.
 
-Simply applying them again could give a different result. For example, a transaction's commit record would already exist
-when its own command is applied. An outcome that cannot be derived from the state is UNKNOWN.
+A repair skips entries when it replaces a corrupt engine by a newer one (`replica/repair.py`), but their proposers still
+need the outcomes. Simply applying the commands again could give a different result. For example, a transaction's commit
+record would already exist when its own command is applied. An outcome that cannot be derived from the state is UNKNOWN.
 
 PURE.
 """

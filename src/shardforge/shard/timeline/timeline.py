@@ -2,10 +2,11 @@
 
 Most timestamps equal the cluster's time in microseconds. But timestamps never decrease, and they sometimes get ahead of
 the time: at an election, at the commit of a bulk load, or when all clocks are set back. Each such event starts a
-*segment*, in which timestamps advance at half the speed of time until the time has caught up.
+*segment*, in which timestamps advance at half the speed of time until the time has caught up. A forward jump of the
+time also starts a segment.
 
-An *age* counts only the time that has passed within segments. So neither a clock jump nor cluster downtime makes
-anything older.
+An *age* counts only the time that has passed within segments. Time that a clock jump skips, and cluster downtime, fall
+between two segments, so they do not make anything older.
 
 PURE.
 """

@@ -31,7 +31,10 @@ class Relayed(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     seconds: float
     claim: int = 0
-    """The generation of the origin's claim to its node id. Intermediate nodes may not know of a higher one."""
+    """Identifies which process the origin is, among those that have claimed its node id. A higher value is newer.
+
+    Only the destination checks it, because intermediate nodes may not know of a higher one.
+    """
 
 
 RELAY: Final = Method("relay", Relayed, bytes)

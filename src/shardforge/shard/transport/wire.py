@@ -1,4 +1,4 @@
-"""Serializes frames, calls to leaders, and their answers."""
+"""Serializes calls to leaders, their answers, and *frames*, which batch the messages from one process to another."""
 
 from __future__ import annotations
 
