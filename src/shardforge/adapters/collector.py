@@ -1,7 +1,9 @@
 """Schedules a server's garbage collections. Each one blocks the event loop, so each must be short.
 
-No collection scans all objects. An object that has survived three collections is frozen, and is scanned again only by a
-time-sliced search (`cycles`). These settings affect the whole process, so an embedded node does not use this module.
+No collection scans all objects. An object that has survived three collections is *frozen* (`gc.freeze`), which excludes
+it from later collections. Frozen objects are scanned again only by a time-sliced *search* (`cycles`), which runs when
+memory use has grown or after much CPU time. These settings affect the whole process, so an embedded node does not use
+this module.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Frees reference cycles among frozen objects, in time slices (`docs/internals/scheduling.md`).
 
-A search marks all objects that are reachable from its roots. It then passes the other frozen objects to Python's
+*Frozen* objects are those that `gc.freeze` has excluded from regular collections. `collector` decides when to search
+them. A search marks all objects that are reachable from its roots. It then passes the other frozen objects to Python's
 collector, a few thousand at a time. Other work runs concurrently and changes the object graph, so any mark can be
 wrong. That is harmless: the collector frees only unreachable objects, and the next search finds what this one missed.
 """

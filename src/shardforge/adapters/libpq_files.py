@@ -39,7 +39,10 @@ class LibpqFiles:
                 self.parameters[name], self._originals[stand_in] = stand_in, path
 
     def _stand_in(self, name: str, path: str) -> str:
-        """Return the path to give libpq instead, or "" to use the original, which was just accessed without hanging."""
+        """Return the path of a copy to give to libpq, or "" if libpq should use the original.
+
+        Using the original is safe then, because it was just accessed without hanging.
+        """
         try:
             with Path(path).open("rb") as file:
                 status, content = os.fstat(file.fileno()), file.read(FILE_BYTES_MAX)

@@ -91,5 +91,6 @@ class LogFiles:
         """Flush the queued lines, waiting for a limited time, and close the files."""
         for logger, handler in self._handlers:
             logger.removeHandler(handler)
-            if handler.writer is not getattr(sys.stderr, "writer", None):  # a server's stream outlives its node
+            # A server's queued stderr is still used after the node stops.
+            if handler.writer is not getattr(sys.stderr, "writer", None):
                 handler.writer.close()

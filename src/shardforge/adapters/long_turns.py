@@ -70,7 +70,11 @@ class Turn(NamedTuple):
 
     @property
     def cause(self) -> str:
-        """The key in `counts`. Work that would cause a long turn on an idle core is also blamed on a contended one."""
+        """The turn's key in `counts`.
+
+        The work or the collection is blamed if its CPU time is half of the turn, or would make a long turn by itself.
+        Otherwise the process counts as not running.
+        """
         if max(self.ran, self.collected) < min(self.seconds / 2, LONG_SECONDS):
             return NOT_RUNNING
         return COLLECTION if self.collected > self.ran / 2 else self.work.kind
