@@ -14,7 +14,7 @@ from shardforge.telemetry.statement_metrics import Example, Identity, StatementM
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
 EXAMPLES_SIZE_MAX: Final = 8 << 20
-"""The maximum total size of a process's examples, in characters. Above it, the largest are evicted."""
+"""The maximum total size, in characters, of the example executions kept. Above it, the largest are evicted."""
 _TYPE_SIZE: Final = 40
 """The memory of one oid in a tuple. It counts because a short statement can declare 65,535 parameters."""
 WINDOW_MINUTES_MAX: Final = 60
@@ -54,7 +54,7 @@ class Tally:
         self.by_key = False
         """Whether the statement finds one row by key.
 
-        The fast paths do not count that key, so each row counts as one.
+        The fast paths do not count that key as read, so each returned row is counted as one key instead.
         """
         self.total = 0.0
         self.squares = 0.0
