@@ -23,6 +23,12 @@ UNSENT_FIELD: Final = "X"
 LOGIN_MARK: Final = "error="
 """The prefix of a login error's message, followed by the whole error in hex. libpq exposes only the message."""
 COMMITTED_BEFORE: Final = "01S00"
-"""The SQLSTATE that reports an already committed commit key. Its class is "warning", and the subclass is ours."""
+"""The SQLSTATE for a commit key (a transaction's idempotency key) that has already been committed.
+
+Its class is "warning", and the subclass is ShardForge's own.
+"""
 NEVER_STORED: Final = "2DS00"
-"""The SQLSTATE at COMMIT of a repeated transaction that may have shown its writes. No driver or ORM retries it."""
+"""The SQLSTATE at COMMIT of a repeat of a committed transaction, if the client may have seen the repeat's writes.
+
+No driver or ORM retries this SQLSTATE.
+"""

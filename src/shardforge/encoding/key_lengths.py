@@ -27,7 +27,7 @@ class Layout(NamedTuple):
 
     columns: Sequence[KeyColumn]
     is_complete: bool
-    """Whether every key ends with the last of them."""
+    """Whether `columns` lists all columns of the keys, so that every key ends with the last one."""
 
 
 class Length(NamedTuple):
@@ -38,7 +38,7 @@ class Length(NamedTuple):
 
 
 def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> Length:
-    """The length of the keys that begin with `start`, or of the one that is a prefix of it.
+    """Return a lower bound on the length of the keys that begin with `start`, or of the key that is a prefix of it.
 
     `layout_of` takes the numbers of a table and an index, and returns None if they are unknown.
     """

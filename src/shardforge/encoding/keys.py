@@ -164,7 +164,7 @@ def _json_part(tree: Any) -> bytes:
 
 
 def _json_container(tree: Any) -> bytes:
-    """`tree` must stay Any, or compiled code would read a large object's length from its dict base class."""
+    """Encode an array or object. `tree` must stay Any, or compiled code would use the length of its dict base class."""
     yield_point()
     count = len(tree)
     if hasattr(tree, "items"):
@@ -516,7 +516,7 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
 
 def commit_key_prefix(bucket: int) -> bytes:
-    """Prefix of one bucket of the records of commit keys."""
+    """Prefix of one bucket of the records of commit keys, which are the idempotency keys of transactions."""
     return hash_prefix(bucket, NO_TABLE, 0)
 
 
