@@ -5,6 +5,8 @@ transactions (*lone changes*). On a timer, the leader asks the processes of long
 transactions are still running. If other transactions are waiting, the request counts as a *lock reclaim*: a process
 that does not respond loses its locks. Intents without a lock holder are resolved according to their commit record, and
 aborted if there is no record (rule R5).
+
+Each *tenure* (period of leadership) of a shard has its own `Orphans`.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ LATE_MAX: Final = 100_000
 
 
 class Orphans:
-    """One leader's cleanup jobs. At most one instance of each job runs, and a later tick retries a failed job."""
+    """One tenure's cleanup jobs. At most one instance of each job runs, and a later tick retries a failed job."""
 
     def __init__(self, leader: Leader, client: ShardClient, calls: Calls) -> None:
         self._leader = leader
