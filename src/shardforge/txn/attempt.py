@@ -1,7 +1,8 @@
 """Plans one commit attempt by partitioning a transaction according to the current shard map.
 
-The plan lists the writes that each shard receives and the reads and locks that each shard must validate. It also
-chooses the anchor, which is the written key whose shard stores the commit record.
+`commit` makes a new plan for each attempt. The plan lists the writes that each shard receives and the reads and locks
+that each shard must validate. It also chooses the *anchor*, which is the written key whose shard stores the commit
+record. The *deciding call* is the last call of an attempt. It goes to the anchor's shard and commits the transaction.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
 
 READS_A_CALL: Final = limits.declare(__name__, "READS_A_CALL", 2_000, small=2)
 UNSORTED_MAX: Final = limits.declare(__name__, "UNSORTED_MAX", 16, small=1)
-"""Larger sets of writes are sorted, which saves each replica's engine a third of its time.
+"""A shard's writes are sorted if there are more than this, which saves each replica's engine a third of its time.
 
-Smaller ones gain nothing.
+Sorting fewer writes gains nothing.
 """
 
 
@@ -85,7 +86,11 @@ def _anchor(transaction: Transaction, parts: dict[Shard, list[KeyValue]]) -> byt
 
 
 def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
-    """Rank a shard as the anchor's shard. Its writes need no intents, and a local leader needs no messages."""
+    """Rank a shard as a candidate for holding the anchor. The highest rank wins.
+
+    The anchor's shard needs no intents for its writes, which favours a shard with a huge value or many writes. A shard
+    with a local leader needs no messages.
+    """
     shard, writes = part
     return largest_value(writes) > COMMAND_BYTES_MAX, shard.local is not None, len(writes)
 

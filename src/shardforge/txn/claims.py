@@ -30,7 +30,7 @@ from shardforge.txn.rows import HeldLock, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
 CLAIMS_MAX: Final = limits.declare(__name__, "CLAIMS_MAX", 4096, small=8)
-"""A transaction with this many claims locks further guards exclusively, because claims cannot be escalated."""
+"""Maximum claims of one transaction, since claims cannot be escalated. It locks any further guards exclusively."""
 CLAIMS_A_GUARD: Final = limits.declare(__name__, "CLAIMS_A_GUARD", 256, small=2)
 """Maximum claims of one transaction under one guard, since every other writer must compare them all.
 
@@ -204,6 +204,9 @@ async def is_staying(transaction: Transaction, entry: bytes) -> bool:
 
 
 async def _flush(transaction: Transaction) -> None:
-    """Wait until the leaders have freed the released locks. They would reject a release that a later call overtook."""
+    """Send the queued lock releases, and wait until the leaders have freed those locks.
+
+    A leader would reject a release that arrived after a later call of the same transaction.
+    """
     await transaction.row_locks.returned()
     await transaction.row_locks.wait_until_freed()

@@ -1,5 +1,8 @@
 """Runs COMMIT in the client's process, from the first call to the outcome (rules R1, R3 and R5).
 
+The *anchor* is the written key whose shard stores the commit record. An *intent* is a write that is stored in its shard
+but not yet committed.
+
 A transaction that has touched only one shard sends it a single `OnePhaseCommit`. Any other takes these steps:
 
     1. `Prewrite` goes to all written shards in parallel. From then on, readers of those rows wait for the outcome.
@@ -115,7 +118,7 @@ class CommitProcess:
         self._transaction = transaction
         self._current: Attempt | None = None
         self._local_decision: LocalDecision | None = None
-        """The attempt's `OnePhaseCommit`, if a leader in this process runs it directly. It may need no record."""
+        """The attempt's `OnePhaseCommit`, if a local leader runs it directly. Such a commit may write no record."""
         self._has_record = False
         """Whether the anchor has a commit record, which this process has to remove later."""
         self._may_have_intents = False
@@ -132,7 +135,7 @@ class CommitProcess:
         """The error for the client if the transaction is aborted."""
 
     def begin(self) -> None:
-        """Start the first attempt. It runs under `tell`, so that an internal error calls `break_off`."""
+        """Start the first attempt. The `tell` wrapper calls `break_off` if the attempt fails with an internal error."""
         tell(self._begin, None)
 
     def _begin(self, _nothing: object) -> None:

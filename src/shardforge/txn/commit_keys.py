@@ -84,9 +84,9 @@ class CommitKeyCollector:
         return total
 
     async def _old(self, start: bytes, end: bytes, horizon: Timestamp) -> list[bytes]:
-        """Return the first keys written before the horizon.
+        """Return the first batch of keys in [start, end) whose records were written before `horizon`.
 
-        Reads raw versions, as a snapshot that old no longer exists.
+        This reads raw versions, because a snapshot that old no longer exists.
         """
         while start < end:
             shard, _, high = self._coordinator.router.part(start, end)

@@ -3,7 +3,7 @@
 A statement that changes nothing must neither hold a lock nor wait for one, or transactions that succeed in PostgreSQL
 would deadlock here. So a change by key does not lock a key that has no row. An insert waits for an existing row only
 while another transaction may be deleting it. ON CONFLICT locks the conflicting row with the strength that the statement
-needs, and does not lock it at all if that is KEY SHARE.
+needs, and does not lock the row at all if that strength is KEY SHARE.
 
 A `Wish` is a conditional lock request, with one strength for a key that has a row and another for one that has none.
 """
@@ -42,7 +42,8 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     This is all-or-nothing, so that two statements that lock the same keys in the same order cannot deadlock.
     """
     locks, shard_of = transaction.locks, coordinator.router.shard_of
-    if locks.has_any(keys):  # this includes its own writes, except those under span locks, which the caller checks
+    # The locks cover the transaction's own writes too. The caller checks those under span locks.
+    if locks.has_any(keys):
         return False
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
@@ -96,7 +97,7 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
 
 
 def _try_meet(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked | None:
-    """Return the row under a proposed key, if that needs no call and no lock stronger than `existing`."""
+    """Return the row under a proposed key, or None if that would need a call or a lock stronger than `existing`."""
     locks = transaction.row_locks
     if key in transaction.writes.values:
         is_held = holds(transaction, key, LockStrength.NO_KEY_UPDATE)

@@ -100,12 +100,16 @@ class Coordinator:
         self.frozen: Mapping[ShardId, ReadOnly] = {}
         """Shards that are read-only because their files are corrupt and no other node has a replica."""
         self.watches: Watches | None = None
-        """None for stale reads."""
+        """The registry of this process's change watchers (`feeds`). None if this coordinator serves stale reads."""
         self.active = 0
         self.live: dict[TxnId, Transaction] = {}
-        """The transactions that at least one leader knows of, until their outcome is known."""
+        """The transactions that at least one leader knows of. Each stays here until its outcome is known."""
         self.lone: dict[TxnId, NodeId] = {}
-        """The leader's node for each lone change that awaits its response. Leaders must retain their receipts."""
+        """The leader's node for each lone change that awaits its response.
+
+        A *lone change* is a single-row statement that a leader runs and commits in one call (`lone_change`). The leader
+        must retain the result, in case the response is lost.
+        """
         self.write_gate = WriteGate()
         self.records = SpentRecords(client)
         self.tasks = Tasks()
@@ -143,7 +147,7 @@ class Coordinator:
 
     @property
     def membership(self) -> Membership:
-        """This process's membership in the roster, which commits and strong reads require."""
+        """This process's entry on the roster of live processes. Commits and strong reads require it."""
         assert self._membership is not None, "stale reads need none"
         return self._membership
 
@@ -224,9 +228,10 @@ class Coordinator:
         return found
 
     def try_snapshot(self) -> Timestamp:
-        """Return a snapshot if that needs no message, or else 0.
+        """Return a snapshot timestamp if one is available without a message, or else 0.
 
-        It has no roster, so the lease is required (rule R8).
+        Such a timestamp arrives without a roster to show that this process is alive, so the lease must be valid (rule
+        R8).
         """
         snapshot = self.copies.try_snapshot()
         return snapshot if self.holds_lease() else Timestamp(0)
@@ -248,7 +253,10 @@ class Coordinator:
         return await self.oracle.next()
 
     def newest_timestamp(self) -> Timestamp:
-        """Return a timestamp above all versions and pending commits' lower bounds in local shards now, or 0."""
+        """Return a read timestamp that sees the newest state of the local shards, or 0 without a lease.
+
+        The timestamp is above all their versions, and above the lower bounds of their pending commits.
+        """
         return Timestamp(self.oracle.last + 1 if self.holds_lease() else 0)
 
     async def newest(self, key: bytes) -> Entry:
@@ -359,7 +367,10 @@ class Finishing(Later[Done]):
     """The `Finish` calls that end a transaction. A leader that misses one cleans up in `shard.leader.orphans`."""
 
     def __init__(self, router: Router[Shard], call: Finish, left: dict[Shard, Timestamp], *, patient: bool) -> None:
-        """`left` maps the shards to the lock epochs to validate. Only such a validation can fail the transaction."""
+        """`left` maps each shard to call to the lock epoch that it must validate, or to NO_LOCKS.
+
+        Only a failed validation can fail the transaction. Other errors are ignored.
+        """
         super().__init__()
         self._router = router
         self._call = call
@@ -370,7 +381,7 @@ class Finishing(Later[Done]):
     def awaited(self) -> Later[Done]:
         """Return the outcome for a client to await.
 
-        Unless `patient`, the wait times out quickly and the calls continue.
+        Unless `patient` was set, the wait ends after `FREED_SECONDS`, and the calls continue in the background.
         """
         if not self._patient:
             self._timer = asyncio.get_running_loop().call_later(FREED_SECONDS, self.settle, DONE)

@@ -1,13 +1,18 @@
 """Detects deadlocks that span processes, or that the bounded local search in `shard.locks.waits` does not reach.
 
-A process searches from all local waits that have lasted `SEARCH_SECONDS` in one pass, so a thousand waiters cost no
-more messages than one. It asks each blocker's home process where that blocker is waiting, and then asks the process
-where it waits. The responses describe different points in time, so a cycle counts only if a second query finds the same
-numbered waits.
+A background job in each process takes these steps. A process is identified by its *incarnation* number.
+
+1. Collect all local waits that have lasted `SEARCH_SECONDS`. They share one search, so a thousand waiters cost no more
+   messages than one.
+2. Build the wait-for graph: ask the process that runs each blocker where that blocker is waiting, and then ask the
+   process in which it waits for its blockers in turn.
+3. Find the cycles, and query their edges again. The responses describe different points in time, so a cycle counts only
+   if the second query finds the same numbered waits.
+4. Choose a victim in each cycle, and have the process in which the victim waits resolve the deadlock.
 
 Waiters that are blocked by the same holders each have one edge to a *group* vertex, and only the group has edges to the
-holders. The cost of a search is therefore proportional to the sum of waiters and holders, not to their product. Like a
-session, a group has a negative id.
+holders. The cost of a search is therefore proportional to the sum of waiters and holders, not to their product.
+Transactions have positive ids in the graph, and sessions and groups have negative ones.
 """
 
 from __future__ import annotations

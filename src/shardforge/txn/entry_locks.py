@@ -1,8 +1,8 @@
 """Locks a row that was found through a unique index entry, as ON CONFLICT and foreign keys do (rule R11).
 
-A transaction that removes an entry locks its row first. A transaction that locks in the opposite order therefore keeps
-the entry only if it gets the row without waiting. Otherwise it releases the entry, waits for the row, and rereads the
-entry.
+A transaction that removes an entry locks the row first and the entry second. A lookup through the index locks them in
+the opposite order, which could deadlock. So the lookup keeps its lock on the entry only if it gets the row without
+waiting. Otherwise it releases the entry, waits for the row, and rereads the entry.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ async def follow_entry(
     """
     if holds(transaction, row, strength):
         return True
-    # It has a new row number, or a span lock covers it.
+    # A row that was written without a row lock has a new row number, or is covered by a span lock.
     if row in transaction.writes.values and row not in transaction.locks:
         return True
     locked = try_lock_row(transaction, row, strength, WaitPolicy.BLOCK)
@@ -61,7 +61,10 @@ async def _newest(transaction: Transaction, key: bytes) -> bytes | None:
 
 
 def remote_wish(transaction: Transaction, key: bytes, wish: Wish) -> tuple[bytes, Wish] | None:
-    """Return the remote lock to request ahead: on the key, or on the row that a local entry points to."""
+    """Return the key and lock request to send to a remote leader in advance, or None if no call would be saved.
+
+    The key is `key` itself or, if `key` is an index entry in a local shard, the row that the entry points to.
+    """
     if is_worth_locking_ahead(transaction, key, wish):
         return key, wish
     named: LockStrength | None = wish.named

@@ -2,12 +2,13 @@
 
     extend the spans locally -> send LockSpans to each leader -> release the row locks
 
-A span lock covers a streamed key only through its intent, so it does not block the keys in between. Rows that are
-locked but not written have no such marker. Their span locks also cover all rows in between, so they are escalated only
-if there are many of them. ROLLBACK TO unlocks the keys whose intents it removes, but no other key in a span.
+A *streamed* write was sent to its shard before COMMIT, and is stored there as an *intent*. A span lock over streamed
+writes locks only the keys that have such an intent, so it does not block the keys in between. Rows that are locked but
+not written have no intent to mark them. Their span locks also cover all rows in between, so they are escalated only if
+there are many of them. ROLLBACK TO unlocks the keys whose intents it removes, but no other key in a span.
 
-Invariant: a row lock is released only once a span lock covers its row, both at the leader and in this process's
-responses to lock reclaims.
+Invariant: a row lock is released only once a span lock covers its row, both at the leader and in the locks that this
+process reports to a new leader (a *lock reclaim*).
 """
 
 from __future__ import annotations

@@ -16,9 +16,9 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.storage.spill_table import SpillTable
 
 type Before = tuple[bool | None, bytes | None]
-"""Whether a key had been written, and its value.
+"""Whether the transaction had written a key, and the value of that write.
 
-A flag of None means it was not buffered but may have been an intent.
+A flag of None means that the key was not in the write buffer, but may have been streamed as an intent.
 """
 
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[bool | None, bytes | None])
@@ -32,9 +32,10 @@ class HiddenWrites:
 
     def __init__(self) -> None:
         self.recent: KeyTable[Before] = KeyTable()
-        """A key here may also be in the spill file, whose older state takes precedence.
+        """The earlier states that are in memory.
 
-        So writes never read the file.
+        If a key is also in the spill file, the file's older state takes precedence. A write therefore never has to read
+        the file.
         """
         self._spilled: SpillTable | None = None
 

@@ -113,11 +113,12 @@ def open_host(
     engines: Engines | None = None,
     version: ClusterVersion = OLDEST,
 ) -> Host:
-    """Open the replicas in a node's directory, or in memory if `directory` is None. `in_memory` can retain the latter.
+    """Open the replicas in a node's directory, or in memory if `directory` is None.
 
-    For a new cluster, the replicas are created now with `voters` as their initial voters. A node that joins a cluster
-    has no `voters`, and is assigned its replicas later. `on_failure` is called when a replica has to stop. This node
-    then does not serve that shard until it restarts.
+    `in_memory` holds the files of in-memory replicas, so that a caller can open them again. For a new cluster, the
+    replicas are created now with `voters` as their initial voters. A node that joins a cluster has no `voters`, and is
+    assigned its replicas later. `on_failure` is called when a replica has to stop. This node then does not serve that
+    shard until it restarts.
     """
     count = config.sharding.initial_shard_count
     lost: Lost = {}

@@ -1,7 +1,8 @@
 """Prefetches the later spans of a scan, so that reading several shards costs one round trip.
 
-The scan does not wait for a shard until it reaches that shard. A failed prefetch is discarded, and the scan requests
-the rows again.
+When a `SpanScan` has to wait for one shard, it also requests a first page from the other shards that its later spans
+lie in. It does not wait for those responses until it reaches their shards. A failed prefetch is discarded, and the scan
+requests the rows again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Locks the keys of one `Transaction.lock` call in order, batching the requests to remote leaders."""
+"""Locks the keys of one `Transaction.lock` call in order, batching the requests to remote leaders.
+
+When a key's leader is remote, the locks on the following keys are requested *ahead*, in the same round trip. Each key
+is then locked in order, usually from those responses. A `Wish` is a lock request whose strength can depend on whether
+the key has a row. A *plain* wish has one fixed strength, and locks only the key itself.
+"""
 
 from __future__ import annotations
 

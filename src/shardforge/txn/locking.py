@@ -3,6 +3,9 @@
 `try_lock_row` is the fast path that needs no call, and `lock_in_turn` calls the row's leader. Both record the lock in
 the transaction and return the row's newest value. `Transaction.lock` uses them to lock many rows, and `row_locks` makes
 the calls.
+
+A lock is taken *ahead* if it was requested in a batch before the statement reached its row. An *intent* is a write that
+a large transaction has already sent to its shard, so that its value is no longer in the write buffer.
 """
 
 from __future__ import annotations
@@ -56,7 +59,11 @@ def _needs_row(policy: WaitPolicy) -> bool:
 
 
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    """A row with a new row number is written without a lock. Others cannot delete it, so it satisfies KEY SHARE."""
+    """Whether the transaction has a buffered write to the key, and needs no further lock for this strength.
+
+    A row with a new row number is written without a lock. No other transaction can delete it, so it satisfies KEY
+    SHARE.
+    """
     if key not in transaction.writes.values:
         return False
     return strength is LockStrength.KEY_SHARE or holds(transaction, key, strength)

@@ -26,7 +26,10 @@ class LoneChange:
     """One lone change in flight. Once it has locked its row, it completes even if its session ends, like a COMMIT."""
 
     def __init__(self, coordinator: Coordinator, shard: Shard, key: bytes, reply: Reply[ChangeAnswer]) -> None:
-        """`shard` must be fresh from `Coordinator.lone_shard`. `reply` may receive 40003 or one of `_REFUSALS`."""
+        """Prepare the change. `shard` must have just been returned by `Coordinator.lone_shard`.
+
+        `reply` receives the leader's answer, error 40003, or one of the errors in `_REFUSALS`.
+        """
         self.undecided = False
         """Whether the change may still commit, in which case its table locks must be held (rule R7)."""
         self.on_end: Callable[[bool], None] | None = None
@@ -39,7 +42,7 @@ class LoneChange:
         self._awaited: Awaited | None = None
 
     def send(self, change: Any, began_us: int | None = None, timeout_ms: int = 0) -> None:
-        """Send the `ChangeRow` call. Unless the leader is in this process, `change` must consist of plain values."""
+        """Send the `ChangeRow` call. Unless the leader is in this process, `change` must be serializable."""
         if not self._coordinator.write_gate.try_enter(self.txn, self):
             self._tell(DECLINED)
             return

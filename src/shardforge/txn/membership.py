@@ -1,8 +1,9 @@
 """Maintains this process's entry on the roster, the cluster's list of live processes, and the lease on that entry.
 
-Each time a process joins the roster, it gets a new incarnation number. It renews its lease twice a second. Measured by
-its own clock, it stops serving before the controller can declare it dead. Once it is dead, it can commit only what it
-had already prewritten (rule R8).
+The *controller*, which is the leader of the meta shard, keeps the roster. Each time a process joins the roster, it gets
+a new incarnation number. The process renews its lease twice a second. It times the lease on its own clock, and stops
+serving before the controller can declare it dead. A process that was declared dead can commit only what it had already
+prewritten (rule R8).
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
-        if oracle.roster.incarnation_at(node) == former:  # no new information, and a local call never yields
+        # Retry at once only if the roster has changed, since a local call never yields.
+        if oracle.roster.incarnation_at(node) == former:
             await services.clock.sleep(AGAIN_SECONDS)
 
 
@@ -126,9 +128,10 @@ class Membership:
     # ---- the lease -------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Raise 57P01 if this process is not on the last roster.
+        """Raise 57P01 if this process is not on the last roster received.
 
-        After a fresh timestamp, this can replace the lease.
+        A newly allocated timestamp also updates the roster, so a caller that has one can use this check instead of the
+        lease.
         """
         if not self.alive:
             raise declared_dead()

@@ -30,9 +30,9 @@ class Newest(Reader):
         self._timestamp = Timestamp(0)
 
     def enter(self, transaction: Transaction | None, timestamp: Timestamp) -> None:
-        """Read within `transaction` and see its writes, or outside any transaction if it is None.
+        """Start a statement that sees the writes of `transaction`, or runs outside any transaction if that is None.
 
-        `timestamp` may be 0.
+        The statement reads at `timestamp`, or reads the newest versions if that is 0.
         """
         self._within, self._timestamp, self.missing = transaction, timestamp, None
         self.writes = self._no_writes if transaction is None else transaction.writes

@@ -82,9 +82,10 @@ async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp
 async def _ask_for(
     coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[Entry], left: list[int]
 ) -> None:
-    """Fill in `found` at the indexes `left`.
+    """Read the keys at the indexes `left`, and store their versions in `found`.
 
-    Local copies fetch their read indexes while the other shards are called.
+    A shard that has a readable copy on this machine is read there, once the copy has caught up with `timestamp`. The
+    leaders of the other shards are called meanwhile.
     """
     may_prepare = True
     while left:

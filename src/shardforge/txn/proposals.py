@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 type Proposal = Mapping[bytes, Wish]
-"""The keys of a proposed row in the arbiter indexes."""
+"""The lock request for each key of a proposed row in the arbiter indexes."""
 type Before = Sequence[tuple[bytes, HeldLock | None]]
 """The locks that a transaction held on some keys before it proposed them."""
 

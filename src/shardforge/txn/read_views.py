@@ -24,7 +24,10 @@ class ReadView:
 
     def __init__(self, transaction: Transaction, snapshot: Timestamp | None) -> None:
         self.snapshot = snapshot
-        """The view's own snapshot, or the outer one while it is entered. 0 if not yet allocated; None if shared."""
+        """The view's own snapshot. While the view is entered, this holds the enclosing snapshot instead.
+
+        It is 0 until a snapshot is allocated, and None if the view shares the enclosing snapshot.
+        """
         self.outer: ReadView | None = None
         self.is_stable = False
         """Whether statements inside the view see the same rows as the enclosing statement."""

@@ -29,7 +29,10 @@ class ReclaimedLocks:
         self._live = live
         self._lone = lone
         self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
-        """For each shard with a reclaim in progress, the leader's tenure and the keys that remain to be examined."""
+        """For each shard with a reclaim in progress, the leader's tenure and the keys that remain to be examined.
+
+        A *tenure* identifies one period of leadership, so a page request from another leader is rejected.
+        """
 
     def living(self, txns: list[TxnId]) -> list[TxnId]:
         """Return those of `txns` that have not ended."""

@@ -1,5 +1,8 @@
 """Removes the commit records of this process's transactions once no intent refers to them (rule R5).
 
+An *intent* is a write that its shard has not yet resolved into a row version. Resolving it may need the transaction's
+commit record, which is stored next to one written key, the *anchor*.
+
 Records are removed in batches, so that removal costs a commit no extra message or log entry. If the process exits
 first, the leaders remove its remaining records (`shard.leader.orphans`).
 """

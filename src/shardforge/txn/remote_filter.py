@@ -50,6 +50,9 @@ class IndexKeys(Protocol):
 
 
 def filter_of_owner(keys: IndexKeys) -> RemoteFilter | None:
-    """Return a filter that omits other tables' keys from the `whole` spans of an index, or None if there are none."""
+    """Return a filter that omits other tables' keys from a scan of a whole index.
+
+    Return None if no other table is interleaved with the index.
+    """
     onward = keys.onward()
     return None if onward is None else RemoteFilter(keys.owner_filter, onward)

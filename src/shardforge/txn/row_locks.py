@@ -1,13 +1,17 @@
 """Acquires and releases a transaction's row locks at the shard leaders, and tracks which shards hold them.
 
-Many rows of remote shards can be locked in one round trip, *ahead* of the point at which the statement needs them. Such
-locks are released before the transaction waits for another row. Otherwise two statements that lock the same rows in the
-same order could deadlock. The versions of locked rows are cached, so that locking such a row again needs no call.
+Many rows of remote shards can be locked in one round trip, *ahead* of the point at which the statement needs them.
+Locks taken ahead are released before the transaction waits for another row. Otherwise two statements that lock the same
+rows in the same order could deadlock. The versions of locked rows are cached, so that locking such a row again needs no
+call.
 
-A *lock epoch* is the timestamp that identifies the lock reclaim under which a lock was granted. COMMIT uses it to
-detect lost locks (rule R4). A `Shard` handle is *retired* when its leader's tenure ends. Each lock request carries a
-sequence number, its *step*, so that a leader can reject a delayed request. A `Wish` is a lock request whose strength
-depends on whether the key has a row.
+Terms:
+- In a *lock reclaim*, a new leader rebuilds its lock table by asking every process which locks it holds.
+- A *lock epoch* is the timestamp that identifies the lock reclaim under which a lock was granted. COMMIT uses it to
+  detect lost locks (rule R4).
+- A `Shard` handle refers to one period of one node's leadership, and is *retired* when that period ends.
+- A *step* is the sequence number of a lock request. It lets a leader reject a delayed request.
+- A `Wish` is a lock request whose strength depends on whether the key has a row.
 
 Invariant: a lock is recorded only while its shard's handle is not retired, so a lock reclaim reports every lock that
 the transaction relies on (rule R6).
@@ -67,7 +71,7 @@ _VERSION_OVERHEAD: Final = 120
 type Part = tuple[Wish, list[bytes]]
 type Returned = list[tuple[bytes, LockStrength | None]]
 type SpanKind = tuple[LockStrength, bool]
-"""The first two fields of a `SpanLock`."""
+"""The strength of a `SpanLock`, and whether it covers written keys rather than rows that are only locked."""
 
 
 class Serial(NamedTuple):
@@ -100,7 +104,7 @@ class RowLocks:
         self.spans: dict[SpanKind, KeySpans] | None = None
         """Span locks, which cover the rows that escalation has removed from `held` (`escalation`)."""
         self.claims: ClaimIndex | None = None
-        """The claims among `held`. It is None until the transaction needs a guard (`claims`)."""
+        """An index of the locks in `held` that are claims on uncommitted values (see `claims`). None until needed."""
         self.unescalated = 0
         """The number of locks that remained in `held` after the last escalation."""
         self.shards: dict[Shard, Timestamp] = {}
@@ -131,7 +135,8 @@ class RowLocks:
         self.last_by_key: tuple[bytes, HeldLock | None] | None = None
         """The row most recently locked by a change by primary key, and its previous lock.
 
-        A fast path that declines passes its lock on to the general path's operator, which may have to release it.
+        If a fast path locks the row and then falls back to the general executor, the executor may have to release that
+        lock.
         """
 
     # ---- shards that know of the transaction -----------------------------------------------------
@@ -189,7 +194,10 @@ class RowLocks:
     # ---- acquiring -------------------------------------------------------------------------------
 
     def try_enter(self, transaction: Transaction, shard: Shard) -> bool:
-        """`enter` a shard if its leader is in this process and can lock without a call. Return whether it did."""
+        """Call `enter` for a shard whose leader is in this process and can lock without a call.
+
+        Otherwise return False.
+        """
         lock_epoch = None if shard.local is None or self._returned else shard.local.lock_epoch
         if lock_epoch is not None:
             self.enter(transaction, shard, lock_epoch)
@@ -198,7 +206,10 @@ class RowLocks:
     async def take(
         self, transaction: Transaction, key: bytes, strength: LockStrength, wait: LockWaitPolicy
     ) -> tuple[bool, Entry]:
-        """Request one row lock. Return whether it was granted, and the row's version. Record it before yielding."""
+        """Request one row lock. Return whether it was granted, and the row's version.
+
+        The caller must record a granted lock in `held` before it yields.
+        """
         if self._ahead is not None:
             ahead = self._ahead.pop(key, None)
             if ahead is not None and ahead.newest is not None:  # it was locked ahead with a different strength
@@ -365,7 +376,11 @@ class RowLocks:
             self._note_row(key, _Ahead(shard, strength, row))
 
     def _note_row(self, key: bytes, ahead: _Ahead) -> None:
-        """Record a response. A row can also come through an entry or a sequence, and the stronger lock then wins."""
+        """Record the leader's response for a row that was requested ahead.
+
+        The same row can also be locked through an index entry or a sequence. The response with the stronger lock is
+        kept.
+        """
         if self._ahead is None:
             self._ahead = {}
         known = self._ahead.get(key)
@@ -451,7 +466,7 @@ class RowLocks:
             await ended(returning, FREED_SECONDS)
 
     async def _return_after(self, earlier: asyncio.Task[None] | None) -> None:
-        """Let an earlier `Unlock` arrive first, because the leader would reject it if a later one overtook it."""
+        """Send the queued releases after the `earlier` task has ended. A leader rejects an overtaken `Unlock`."""
         if earlier is not None and not earlier.done():
             await ended(earlier, FREED_SECONDS)
         await self.returned()

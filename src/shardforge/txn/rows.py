@@ -30,7 +30,10 @@ class WaitPolicy(enum.Enum):
     NEW = "new"
     """The key is for a new row. An existing row is returned even if the REPEATABLE READ snapshot does not see it."""
     LEAVING = "leaving"
-    """Like BLOCK, for an index key that a locked row gives up. It may be newer than the snapshot if its index is."""
+    """Like BLOCK, for an index key that is being removed because its locked row changes.
+
+    The entry may be newer than the snapshot, if the index was built after the snapshot.
+    """
     EXISTING = "existing"
     """Like FOUND, for a change by primary key. Above READ COMMITTED, the snapshot determines whether there is a row."""
     FOUND = "found"

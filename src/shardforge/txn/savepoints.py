@@ -13,7 +13,7 @@ from shardforge.txn.rows import HeldLock
 
 @final
 class Savepoints:
-    """Savepoints are identified by their index.
+    """The savepoints of one transaction, each identified by its index.
 
     The *depth* of a write or lock is the number of savepoints before it.
     """
@@ -26,9 +26,9 @@ class Savepoints:
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
         """The locks taken since the first savepoint, each with the row's previous lock."""
         self.locked_earlier: KeyTable[None] = KeyTable()
-        """Streamed keys with a savepoint between their lock and their first write.
+        """Streamed keys that were locked before a savepoint and first written after it.
 
-        An intent cannot replace such a lock.
+        Escalation must keep their row locks, because ROLLBACK TO would remove the intent while the lock has to remain.
         """
 
     def add(self, position: int) -> int:

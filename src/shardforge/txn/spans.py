@@ -1,12 +1,15 @@
 """Scans key spans across shards for a transaction, one *part* at a time. A part is the portion of a span in one shard.
 
-The stored versions of a part are overlaid with a mirror's recent versions, and then with the transaction's own writes.
 A replica on this machine is read with a single iterator (a `Walk`) for all its spans, provided that it has every commit
 that the reader must see. Any other part is requested from its leader, together with the later spans in the same shard,
 one page of rows per call.
 
-Invariant: the iterator shows a state in which no pending commit hid any row of the part from this reader. Anything
-prewritten later gets a timestamp above the reader's, so the pending commits need to be checked only once.
+The local replica may be a *mirror*, a read-only view of another process's replica, which holds its most recent versions
+in memory. These are overlaid on the stored versions. The transaction's own writes are overlaid last.
+
+Invariant: the iterator shows a state in which no pending commit (one that is prewritten but not yet applied) hid any
+row of the part from this reader. Anything prewritten later gets a timestamp above the reader's, so the pending commits
+need to be checked only once.
 """
 
 from __future__ import annotations
@@ -86,7 +89,10 @@ class SpanScan(Scan):
         self._walk: Walk | None = None
         self._walked: VersionReader | None = None
         self._quiet = False
-        """Whether the shard had no pending commit when the iterator was opened. If so, it is valid for all spans."""
+        """Whether the shard had no pending commit when the iterator was opened.
+
+        If so, the iterator serves all spans.
+        """
         self._page = 0
         self._later: LaterSpans | None = None
 
@@ -305,7 +311,10 @@ class SpanScan(Scan):
         return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data, self._view.passes_gap is not None)
 
     def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:
-        """Before waiting for `shard`, prefetch from the other shards too. Return the indexes of its own later spans."""
+        """Prefetch from the other shards before waiting for `shard`.
+
+        Return the indexes of the later spans in `shard`.
+        """
         if shard.local is not None or self._view.streamed is not None or self._number + 1 >= len(self.spans):
             return []
         coordinator = self._coordinator

@@ -21,7 +21,10 @@ class TxnState(enum.Enum):
     PREWRITING = enum.auto()
     """Leaders may have pending commits for the transaction, and the anchor's leader may have decided it."""
     FINISHING = enum.auto()
-    """This process has forgotten the transaction, and the leaders finish it. Final if the outcome is never learned."""
+    """This process has forgotten the transaction, and the leaders finish it.
+
+    The transaction stays in this state if this process never learns the outcome.
+    """
     COMMITTED = enum.auto()
     ENDED = enum.auto()
     """The transaction changed nothing, because it was rolled back, was rejected, or had no writes."""

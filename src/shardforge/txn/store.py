@@ -1,6 +1,7 @@
 """Assembles the transactional key-value store for one incarnation of a process.
 
-It only connects the components, and determines the order in which they start and stop.
+An *incarnation* lasts from when the process joins the roster of live processes until it leaves or is declared dead.
+This module only connects the components, and determines the order in which they start and stop.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class Store:
             await cancel_all([task])
 
     async def end(self, *, leave: bool = True) -> None:
-        """End the membership once its sessions have ended.
+        """Stop the store's jobs and end its membership. The caller must have ended the sessions first.
 
         The shards keep running. For `leave`, see `Membership.end`.
         """

@@ -96,27 +96,27 @@ class Transaction(Reader):
         self.has_read = False
         """Whether the transaction has ever taken a snapshot."""
         self.has_emitted = False
-        """Whether it has called `pg_logical_emit_message`.
+        """Whether the transaction has called `pg_logical_emit_message`.
 
-        Slots must then receive its later changes after the message.
+        Replication slots must then receive the transaction's later changes after that message.
         """
         self.changed_published: frozenset[int] = _NO_IDS
-        """The tables whose rows it has changed while they were published."""
+        """The tables whose rows the transaction has changed while they were in a publication."""
         self.withdrawn: frozenset[int] = _NO_IDS
-        """The tables that it has removed from a publication."""
+        """The tables that the transaction has removed from a publication."""
         self.written_since_ddl: frozenset[int] = _NO_IDS
-        """The published or withdrawn tables that it has written since its last DDL statement."""
+        """The published or withdrawn tables that the transaction has written since its last DDL statement."""
         self.publishing_history: object = None
-        """What `sql.ddl.replication.publication_history` has recorded about its earlier writes."""
+        """What `sql.ddl.replication.publication_history` has recorded about the transaction's earlier writes."""
         self.journaled: frozenset[int] = _NO_IDS
-        """The table storages that it has rewritten or published.
+        """The table storages that the transaction has rewritten or published.
 
-        Slots get its changes to them only from the journal.
+        Replication slots get the transaction's changes to these only from the replication journal.
         """
         self.rewritten_unnoted: frozenset[int] = _NO_IDS
-        """The tables that it has rewritten without an entry in the journal."""
+        """The tables that the transaction has rewritten without an entry in the replication journal."""
         self.definitions_needed = 0
-        """The number of its catalog changes that the journal entries refer to."""
+        """The number of the transaction's catalog changes that its journal entries refer to."""
         self.built_indexes: tuple[Callable[[bytes], bool], ...] = ()
         """For each unique index that the transaction has built, a predicate that tests whether a key belongs to it.
 
@@ -480,7 +480,10 @@ class Transaction(Reader):
 
     @property
     def may_load(self) -> bool:
-        """Whether there is memory for more keys from `load`. They have no intents, so escalation cannot drop them."""
+        """Whether there is memory for more keys from `load`.
+
+        Loaded keys have no intents, so escalation keeps them all.
+        """
         return self.streamed is None or not self.coordinator.memory.are_many(len(self.streamed.loaded))
 
     def may_be_intent(self, key: bytes) -> bool:

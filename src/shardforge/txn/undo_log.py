@@ -1,6 +1,7 @@
 """Records the state that each write has replaced since a transaction's first savepoint, for ROLLBACK TO.
 
-The entries of streamed writes are spilled to a temporary file.
+A large transaction *streams* its buffered writes to their shards, where they are stored as *intents*. The undo entries
+of those writes are then spilled to a temporary file.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ class UndoLog:
         """The pieces of the file, each with the position of its first entry."""
 
     def write(self, first: int, entries: Sequence[Undo], space: SpillSpace) -> tuple[int, Piece]:
-        """Spill `entries` for the recent entries from index `first` on. They take effect only with `forget_recent`."""
+        """Write entries to the file, and return their position and their piece of the file.
+
+        `entries` correspond to the recent entries from index `first` on. They replace those only in `forget_recent`.
+        """
         if self._file is None:
             self._file = space.file()
         return self.spilled + first, self._file.write(msgspec.msgpack.encode(entries))

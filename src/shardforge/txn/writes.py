@@ -1,7 +1,11 @@
 """Buffers uncommitted writes in the memory of the node that runs the transaction. All buffers share one limit.
 
-A large transaction streams its values out of the buffer before it commits (`bulk`). It still tracks each key in memory,
-until escalation replaces the keys with spans (`escalation`).
+A large transaction *streams* its values out of the buffer before it commits (`bulk`). They are then stored in their
+shards as *intents*. The transaction still tracks each key in memory, until escalation replaces the keys with spans
+(`escalation`).
+
+A statement or cursor must not see the writes that were made after it started. For these *hidden writes*, the buffer
+records each key's earlier state (`hidden`).
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ STREAM_SIZE: Final = 32 << 20
 STREAM_PART: Final = 4
 """Writes are also streamed when they take a quarter of the remaining memory."""
 STREAM_SIZE_MAX: Final = limits.declare(__name__, "STREAM_SIZE_MAX", 1 << 50, small=2 * WRITE_BYTES)
-"""Upper bound on the setting. Tests shrink it, because the setting itself cannot go below one megabyte."""
+"""Upper bound on `sql.transaction_stream_size`. Tests shrink it, as the setting cannot go below one megabyte."""
 LOCKS_PART: Final = 8
 """One transaction's keys may take an eighth of the remaining memory."""
 LOCKS_MIN: Final = 10_000
@@ -426,7 +430,7 @@ class SpanWrites:
         if not self._copied:
             return start, end
         self._start, self._end = start, end
-        if self._later:  # otherwise it would have to record all further writes
+        if self._later:  # the buffer has changed; copy now, to stop recording its further writes
             self.copy_rest()
         elif self._later is not None and self._place(end) - self._place(start) <= 1:
             self._page *= 4

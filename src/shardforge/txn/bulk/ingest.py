@@ -3,13 +3,14 @@
 The keys belong to an object that no other transaction can access until a later commit: a new index, a rewritten table,
 or a table that is being loaded or restored. So nothing is locked or validated. However, consumers that read versions by
 timestamp (backups, change feeds, readers on other nodes) must not advance past the files' timestamp before the files
-are linked. A pending commit without keys holds them back:
+are *linked*, which means added to the shards' engines. A `Prewrite` without keys holds those consumers back, by leaving
+a pending commit in each shard:
 
     Prewrite in each shard -> allocate the timestamp -> write files -> replicate pieces -> Ingest -> drop the commit
 
 That pending commit does not block readers or writers of keys, so the versions are *backdated*: other transactions can
-use their timestamp, and later ones, before the versions arrive. `moment` provides the safeguards that this requires, so
-its callers need none of their own.
+use their timestamp, and later ones, before the versions arrive. The context manager `moment` provides the safeguards
+that backdating requires, so its callers need no others.
 
 If a shard's leader changes meanwhile, the shard rejects its part and everything is retried with a new timestamp. Files
 that were already linked remain, so the same rows then exist at two timestamps.
@@ -116,5 +117,6 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
     finally:
         coordinator.snapshots.unpin(floor)
         await transaction.rollback()
-    # Statements share the last timestamp, and a follower may be serving it without the versions (rule R10).
+    # Allocate a newer timestamp for statements to share. A follower may be serving the last one without the new
+    # versions (rule R10).
     await coordinator.oracle.next()

@@ -1,17 +1,19 @@
 """Commits the rows of a large COPY as sorted files, into a table that other transactions are using.
 
-`sql.bulk` holds the rows. The transaction knows only their keys, which it locks and prewrites like any others. The
-commit differs after the timestamp is allocated:
+`sql.bulk` holds the rows. The transaction knows only their keys, which it locks and prewrites like any others. `commit`
+calls `announce_loaded` before the prewrite, and `stage` once the timestamp is allocated:
 
     timestamp -> write files at that timestamp -> PrepareFile and pieces in each shard -> CommitRecord -> Link
 
-The timestamp is reserved in the future. Other timestamps stay below it until the files are linked, so their readers do
-not wait. A reader waits only if the load takes longer than estimated, or if it wants the newest version of a loaded
-key. No leader releases a lock of the transaction before the oracle has reached the reserved timestamp.
+To *link* a file is to add it to the shard's engine. The commit timestamp is reserved in the future. The oracle's other
+timestamps stay below it until the files are linked, so readers at those timestamps do not wait. A reader waits only if
+the load takes longer than estimated, or if it wants the newest version of a loaded key. No leader releases a lock of
+the transaction before the oracle has reached the reserved timestamp.
 
-Each file is a single intent on its first key, so a crash leaves an orphan that the leader resolves (rule R5). The
-engine has none of a file's rows until the file is linked, so readers of its keys wait for that. If a leader changes
-before the decision, all pending commits and files are withdrawn, and the files are rewritten with a new timestamp.
+Each file is recorded as a single intent (an uncommitted write) on its first key, so after a crash the leader resolves
+it like any other orphaned intent (rule R5). The engine has none of a file's rows until the file is linked, so readers
+of its keys wait for the link. If a leader changes before the decision, all pending commits and files are withdrawn, and
+the files are rewritten with a new timestamp.
 """
 
 from __future__ import annotations
@@ -58,9 +60,10 @@ class Source(NamedTuple):
 async def announce_loaded(
     coordinator: Coordinator, transaction: Transaction, streamed: Streamed, shards: Mapping[Shard, Timestamp]
 ) -> Timestamp | None:
-    """Send the leaders the keys to prewrite, and reserve a timestamp for the files. `shards` is as in `RowLocks`.
+    """Send the leaders the loaded keys to prewrite, and reserve a timestamp for the files.
 
-    Return the timestamp, 0 if none can be reserved, or None if a leader has changed.
+    `shards` maps each shard to its lock epoch. Return the timestamp, 0 if no timestamp can be reserved, or None if a
+    leader has changed.
     """
     step, left = transaction.row_locks.next_step(), iter(streamed.loaded)
     if None in await ask_all(

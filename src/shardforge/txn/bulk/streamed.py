@@ -1,10 +1,10 @@
-"""Tracks the intents that a large transaction writes to its shards before COMMIT.
+"""Tracks the intents, or uncommitted writes, that a large transaction stores in its shards before COMMIT.
 
     buffer in memory -> exceed `sql.transaction_stream_size` -> Stream to each shard -> COMMIT prewrites them all
 
 Other transactions ignore these intents until they are prewritten, and the row locks exclude other writers. The
-transaction itself reads them back from the leaders. Like its locks, they survive a change of leader through the lock
-reclaim.
+transaction itself reads them back from the leaders. The intents survive a change of leader as the locks do: the new
+leader asks every process which of its transactions are using the shard (a *lock reclaim*).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 WRITES_A_CALL: Final = limits.declare(__name__, "WRITES_A_CALL", 1_000, small=5)
-"""Applying this many writes takes a few milliseconds."""
+"""Maximum writes in one `Stream` call. Applying this many takes a few milliseconds."""
 CALLS_UNDER_WAY: Final = 2
 """Maximum calls in flight, which limits how long other commands queue behind one transaction in a shard's log."""
 UNWRITTEN_MAX: Final = limits.declare(__name__, "UNWRITTEN_MAX", 20_000, small=5)
@@ -50,16 +50,16 @@ class Streamed:
         self.keys: KeyTable[bool] = KeyTable()
         """Maps each streamed key to True if it has a row, or to False if it was deleted."""
         self.spans = KeySpans()
-        """Covers the intents that escalation removed from `keys`.
+        """Spans that cover the intents that escalation removed from `keys`.
 
-        Only the leaders know which keys in it have an intent.
+        Only the leaders know which keys in these spans have an intent.
         """
         self._unwritten: set[bytes] = set()
         """A cache of keys within `spans` that are known to have no intent."""
         self.loaded: KeyTable[None] = KeyTable()
         """The keys of the rows that are written as files at commit (`loaded`)."""
         self.source: Source | None = None
-        """The component that holds the loaded rows."""
+        """The component that holds the loaded rows, or None if no rows were loaded."""
         self.stagings = 0
         """The number of times that the files of the loaded rows have been written."""
         self.shards: dict[Shard, Timestamp] = {}

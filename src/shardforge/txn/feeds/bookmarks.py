@@ -29,7 +29,7 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
     """The span and the mark of each shard."""
 
     def supersedes(self, earlier: Bookmark | None) -> bool:
-        """Whether this bookmark is worth storing. The earlier one stays valid as long as the shards apply nothing."""
+        """Whether this bookmark should replace `earlier`, which stays valid as long as the shards apply nothing."""
         return earlier is None or self.marks != earlier.marks
 
 

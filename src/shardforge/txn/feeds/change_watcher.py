@@ -27,7 +27,10 @@ from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = limits.declare(__name__, "HINTS_MAX", 50_000, small=12)
-"""Total hints that one watcher's watches may hold, though each may hold a quarter. Also a `Backlog`'s memory limit."""
+"""The number of hints that one watcher's watches share. A single watch may always hold at least a quarter of it.
+
+This is also the number of hints that a `Backlog` keeps in memory.
+"""
 SPANS_AT_ONCE: Final = 32
 
 
@@ -74,7 +77,7 @@ class ChangeWatcher:
         deliver: Callable[[Sequence[Hint]], None],
         wake: Callable[[], None],
     ) -> None:
-        """`wake` is called when a pull may find something new."""
+        """`deliver` receives the hints that each pull finds. `wake` is called when a pull may find something new."""
         self.spans = sorted(keys.whole())
         self.owns = keys.owner()
         self.closed = since

@@ -110,7 +110,7 @@ class History:
         Raises QueryError 55000 if some may have been garbage collected.
         """
         after, since, _ = wanted
-        # Check after reading, since another process may remove one at any time.
+        # Check after reading, since another process may remove a protected timestamp at any time.
         protected = await self._protected.rows()
         if not keeps(protected, since, versions=True) or (after and not keeps(protected, after, versions=False)):
             raise QueryError("the row versions at that timestamp are no longer retained", "55000")
@@ -167,7 +167,7 @@ class History:
     async def _apply(self, until: Timestamp) -> None:
         """Wait until every commit up to a timestamp is in the engines of all current and future leaders."""
         if until > self._applied:
-            # It comes from a client, and leaders do not validate it.
+            # `until` comes from a client and leaders do not validate it, so cap it at the present.
             until = min(until, await self._coordinator.oracle.next())
             await self._coordinator.client.ask_over(_EVERYTHING, Close(until, wait=True))
             await self.size_bytes()

@@ -79,7 +79,7 @@ class ProtectedTimestamps:
     async def begin(self, name: str, seconds: float) -> Timestamp:
         """Protect all versions for `seconds`, and return the timestamp from which they are retained."""
         await self._change(name, lambda _, now: self._row(now, now, seconds, versions=True))
-        return await self._coordinator.oracle.next()  # any collection beyond this timestamp sees the row
+        return await self._coordinator.oracle.next()  # any garbage collection past this timestamp sees the new row
 
     async def keep(
         self,

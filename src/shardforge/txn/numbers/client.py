@@ -1,4 +1,8 @@
-"""Requests the numbers of this process's transactions, and of row versions, from the controller."""
+"""Requests the numbers of this process's transactions, and of row versions, from the controller.
+
+A *number* is a PostgreSQL-style transaction id, which is assigned only on demand. The *history* maps commit timestamps
+to numbers, and a *cut* gives one number to all unnumbered versions up to a timestamp (`counter`).
+"""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The *history* maps commit timestamps to numbers. A transaction that requested a number has its own entry. All other row
 versions are numbered afterwards, in groups: a *cut* at a timestamp assigns one number to all such versions since the
-previous cut.
+previous cut. Old history is *thinned*, which merges many entries into one cut.
 
     s numbers counter                 the `Counter`
     s numbers committed <number>      written by that transaction's own commit, so its version has that timestamp
@@ -31,10 +31,13 @@ PRESENT: Final = b"\x01"
 """The value of a row for which only the existence of the key matters."""
 EPOCH: Final = 1 << 32
 LEAST: Final = 3
-"""Lower xids have special meanings, in every epoch."""
+"""The lowest ordinary xid in each epoch of 2^32 numbers. PostgreSQL gives the lower ones special meanings."""
 FIRST: Final = 1001
 LEAP: Final = 1 << 24
-"""A cluster may assign this many numbers after its last backup without its successor reusing any of them."""
+"""The gap that is skipped after another cluster's last known number, when its rows are imported.
+
+That cluster may assign this many numbers after its last backup, and this cluster still reuses none of them.
+"""
 _NEAR: Final = 1 << 30
 """A jump smaller than this preserves the order of xids, which are compared modulo 2^32."""
 _YEAR_2000_US: Final = 946_684_800_000_000
@@ -49,7 +52,7 @@ class Counter(msgspec.Struct, frozen=True, array_like=True):
     next: int = FIRST
     """An odd number that is greater than all numbers assigned so far."""
     oldest: int = FIRST
-    """The outcomes of lower numbers are not known."""
+    """The lowest number whose outcome is still known."""
     is_whole: bool = True
     """False while transactions with numbers from `timed_number` may still be running."""
     unsettled: dict[int, TxnId] = {}
@@ -152,8 +155,8 @@ def snapshot_of(counter: Counter, timestamp: Timestamp, next_cut: Entry, ended: 
 def continued(ours: Counter, theirs: Counter, *, replaces: bool) -> Counter:
     """Return our counter after importing another cluster's rows, which may contain that cluster's numbers.
 
-    A large jump can preserve the order of only one cluster's xids. It preserves theirs if this cluster `replaces` that
-    one.
+    The counter jumps past the other cluster's numbers. A large jump can preserve the xid order of only one of the two
+    clusters. With `replaces`, this cluster takes over from the other one, so the other cluster's order is preserved.
     """
     if ours.origin == theirs.origin and ours.next >= theirs.next:
         return ours

@@ -1,4 +1,9 @@
-"""Reads and writes the rows that `counter` defines. A transaction that changes any of them locks the counter's row."""
+"""Reads and writes the stored rows of transaction numbers (PostgreSQL-style ids), which `counter` defines.
+
+The *history* maps commit timestamps to numbers. A *cut* is an entry that numbers all other versions since the previous
+cut. A number is *unsettled* until its transaction's outcome has moved from the counter into the history. A transaction
+that changes any of these rows locks the counter's row.
+"""
 
 from __future__ import annotations
 
@@ -113,7 +118,10 @@ async def settle(commits: Mapping[int, Timestamp], aborted: Collection[int], tra
 
 
 async def thin(count: int, horizon: Timestamp, below: int, transaction: Transaction) -> bool:
-    """Reduce the next `count` entries to one cut, if all are below `horizon` and `below`. Return whether they were."""
+    """Reduce the next `count` entries to one cut, and return True.
+
+    Do nothing and return False unless their timestamps are at most `horizon` and their numbers are less than `below`.
+    """
     seen = counter_of(await transaction.get(COUNTER_KEY))
     page = [] if seen is None else await _page(transaction, rules.history_key(seen.thinned + 1), count)
     highest = max((entry.number for entry in page), default=0)

@@ -1,7 +1,11 @@
-"""Serves requests for transaction numbers, in the controller's process.
+"""Serves requests for transaction numbers (PostgreSQL-style ids), in the controller's process.
 
-It keeps no authoritative state in memory. Each response comes from a transaction on the meta shard, so even a former
-controller responds correctly. The work is done in one process only so that many requests can share a commit.
+The service keeps no authoritative state in memory. Each response comes from a transaction on the meta shard, so even a
+former controller responds correctly. The work is done in one process only so that many requests can share a commit.
+
+A *cut* gives one number to all unnumbered row versions up to a timestamp (`counter`). One background job *settles* the
+numbers of ended transactions, by moving their outcomes from the counter into the history. Another *thins* the old
+history, by merging many entries into one.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ KEPT_NUMBERS: Final = 1_000_000
 """The history stays exact for the last day, and for at least this many numbers."""
 THINNED_TOGETHER: Final = 400
 _MAY_PASS: Final = ("40001", "40003", "57P01")
-"""These errors concern this process, and not the caller's transaction."""
+"""Errors that concern the controller's process rather than the caller. They are reported as 57P03 instead."""
 
 
 class _Batch:
@@ -230,9 +234,9 @@ class NumberService:
                 await transact(coordinator, partial(history.settle, commits, aborted))
 
     async def _outlast_timed(self) -> None:
-        """Set `is_whole` once no transaction with a timed number is running.
+        """Set `is_whole` once no transaction with a timestamp-derived number is running.
 
-        None can start after the counter exists.
+        No such transaction can start after the counter exists.
         """
 
         async def write(transaction: Transaction) -> None:

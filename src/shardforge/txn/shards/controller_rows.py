@@ -1,8 +1,9 @@
 """Reads and writes the controller's rows, with fencing against a former controller.
 
-Any process can commit in the meta shard, including one that has just lost its leadership. So each transaction here
-locks one common key, and then verifies that this node is still the leader. The successor's first read waits for that
-lock. If the lock was lost in the leader change, the commit is rejected (rule R4).
+The *controller* is the process that leads the meta shard. Any process can commit in that shard, including one that has
+just lost its leadership. So each transaction here locks one common key, and then verifies that this node is still the
+leader. The next controller's first read waits for that lock. If the lock was lost in the leader change, the commit is
+rejected (rule R4).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defines the shard map, which lists all shards in the meta shard, because the controller may not hold them all.
+"""Defines the shard map: one row per shard in the meta shard, since the controller may not hold every shard.
 
 A shard's own state is authoritative for its span. The rows record that the shard exists.
 
@@ -10,7 +10,7 @@ A merge first records in the right-hand shard's row which shard will absorb it, 
 whether the merge happened. The row of a merged shard is kept and marked as ended, because a node that returns at any
 later time may still have a replica of it.
 
-A shard's start key never changes, so a sticky row stays sticky through all later updates.
+A row is *sticky* if its shard's start key was chosen manually. A start key never changes, so the flag is kept.
 
 PURE.
 """

@@ -1,5 +1,7 @@
 """Reads this node's replicas at a closed timestamp. Such reads encounter no pending commit and make no calls.
 
+A *closed timestamp* is one at or below which no more commits can occur.
+
 Versions that are needed only below a replica's `gc_threshold` may have been collected, so reads below it are rejected
 (72000). If a replica was split, merged, replaced or found corrupt, another node has to serve the read (57P03).
 """

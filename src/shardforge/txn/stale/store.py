@@ -1,4 +1,8 @@
-"""Provides a read-only store over a node's replicas, at the newest closed timestamp that all of them have applied."""
+"""Provides a read-only store over a node's replicas, at the newest closed timestamp that all of them have applied.
+
+A *closed timestamp* is one at or below which no more commits can occur (`closed`). Each read requests a newer one from
+the leaders, and the store advances to it once the local replicas have caught up.
+"""
 
 from __future__ import annotations
 
