@@ -97,12 +97,12 @@ class ChangeNotes:
         self._size = 0
         self._notes_newest = 0
         self._bound = 0
-        """A substitute for an unknown floor, until a batch has stored it."""
+        """An upper bound on the unknown floor, or 0. It is used until a batch has stored it in the head."""
         self._coming = b""
         self._coming_newest = 0
         self._coming_head: _Head | None = None
         self._coming_page = False
-        """These four fields hold the changes to the notes that the batch in progress makes."""
+        """The four `_coming` fields hold the changes that the batch in progress makes to the notes."""
 
     # ---- writing ---------------------------------------------------------------------------------
 
@@ -181,7 +181,10 @@ class ChangeNotes:
         return not self._bound and (self._head is None or self._head[0] == INFINITY)
 
     def bound(self, timestamp: int) -> None:
-        """Set the floor: no version written before the call to `lacks_floor` is later than `timestamp`."""
+        """Supply a floor when `lacks_floor` has returned True.
+
+        The caller guarantees that no version written before that call is later than `timestamp`.
+        """
         self._bound = timestamp
 
     def changed_spans(self, after: int, start: bytes) -> Changed:

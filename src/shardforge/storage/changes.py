@@ -104,7 +104,7 @@ class ChangeReader:
 
         Only the changed versions are guaranteed correct.
         """
-        # Loads pyarrow, which only workers should.
+        # Imported here because it loads pyarrow, which only worker processes should do.
         from shardforge.storage.sst.long_scans import in_columns, pairs_between
 
         _, known_until, spans = self._changed_from(start[1:])

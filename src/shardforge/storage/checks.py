@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 type Check = Callable[[int], tuple[int, bool]]
-"""Raises DamageError, which the check's creator also records."""
+"""Reads the next part of the data. On corruption it raises DamageError, which the check's creator also records."""
 
 
 def reading(path: Path) -> Check:

@@ -91,7 +91,7 @@ def summary_of_copy(path: Path) -> Summary:
 
     copy, digester = open_copy(path), Digester()
     try:
-        # Only the engine can decode the large-value pieces here.
+        # The keys before the versions are read through the engine, which alone can resolve values stored in pieces.
         for pairs in copy.engine.batches(b"", _VERSIONS, _PAIRS_AT_ONCE):
             digester.add(replicated(pairs))
         for columns in pairs_between(copy, _VERSIONS, _END, _PAIRS_AT_ONCE):

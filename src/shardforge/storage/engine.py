@@ -6,8 +6,11 @@ The two implementations, `memory` and `rocksdb`, pass the same tests. Calls are 
 An engine has no write-ahead log, so a write is durable only once a later `flush()` has returned. After a crash, the
 engine holds a prefix of the written batches, each applied atomically, and every file that `ingest` has linked.
 
-A *stub* is a short placeholder that some methods return instead of a very large value. A *mirror* is a read-only
-instance of an engine that belongs to another process on the same machine.
+Terms:
+- A *stub* is a short placeholder that some methods return instead of a very large value.
+- A *mirror* is a read-only instance of an engine that belongs to another process on the same machine.
+- An *account* identifies the table or index that a key belongs to.
+- An iterator *gives up* when it stops early because it has skipped too many tombstones.
 """
 
 from __future__ import annotations
@@ -141,7 +144,7 @@ class Walk(Protocol):
         ...
 
     def gave_up(self) -> bool:
-        """Whether it is on no pair because it hit too many tombstones, rather than the end. Raises StorageError."""
+        """Whether the iterator has no pair because it hit too many tombstones, not the end. Raises StorageError."""
         ...
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
@@ -170,7 +173,7 @@ class Readable(Reader, Protocol):
     def walk(self, end: bytes, *, thorough: bool = False) -> Walk:
         """Open an iterator on the current state, for keys below `end`.
 
-        A `thorough` one never gives up, but costs more.
+        A `thorough` iterator never gives up on tombstones, but costs more.
         """
         ...
 
@@ -191,7 +194,10 @@ class MirrorEngine(Readable, Protocol):
     """Another local process's engine, as of the last `catch_up`. All its failures are DamageErrors."""
 
     def catch_up(self) -> bool:
-        """Load the writes since the last call. After False, nothing may be read until a later call returns True."""
+        """Load the writes since the last call, and return whether the resulting state is consistent.
+
+        After False, nothing may be read until a later call returns True.
+        """
         ...
 
     @property
@@ -247,14 +253,16 @@ class Engine(Readable, Protocol):
         ...
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
-        """Store in advance a piece of the large value that `key` will get.
+        """Store one piece of a large value before the batch that writes the value under `key`.
 
-        It is invisible, and the engine may ignore it.
+        Readers do not see the piece, and the engine may ignore it.
         """
         ...
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """Return a stub for that value to use in a batch, or None unless the engine has all its pieces."""
+        """Return the stub that a batch can write for the value stored by `write_ahead`, or None if pieces are
+        missing.
+        """
         ...
 
     def end_ahead(self, key: bytes | None) -> None:

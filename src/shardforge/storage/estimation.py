@@ -2,8 +2,8 @@
 
 The keys are treated as a binary trie. A range of keys, called a *stretch*, is split at the first bit in which its first
 and last keys differ. This adapts to both clustered and sparse keys. A stretch with few pairs is read completely. Of the
-larger stretches, only an evenly spread subset is split further at each level, and each of those is weighted to
-represent its neighbours.
+larger stretches, only an evenly spread subset is split further at each level, and each chosen stretch is weighted to
+represent its skipped neighbours. The estimate is the weighted sum over the stretches that were read.
 
 PURE. Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """

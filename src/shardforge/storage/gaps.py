@@ -22,11 +22,17 @@ from shardforge.storage.hot_rows import HotRows
 GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
 """At this many gaps, adjacent ones are merged, and the least recently used are evicted down to half this number."""
 YOUNG_NOTES: Final = 4
-"""The newest gaps are not merged with their neighbours, or readers with a slightly older snapshot could use neither."""
+"""This many of the newest gaps are never merged with their neighbours.
+
+A merged gap takes the later timestamp, so a reader with a slightly older snapshot could use neither part.
+"""
 
 
 class Gap:
-    """A span [start, end) that has no row as of a timestamp. `noted` and `used` are values of the `note` counter."""
+    """A span [start, end) that has no row as of a timestamp.
+
+    `noted` and `used` are when the gap was recorded and last used, on a clock that advances with each recorded gap.
+    """
 
     def __init__(self, start: bytes, end: bytes, timestamp: int, noted: int, used: int) -> None:
         self.start = start
@@ -46,7 +52,7 @@ class Gaps:
         self.is_paused = False
         """Whether a thread is writing to the engine. No gap is recorded meanwhile."""
         self.hot_rows = HotRows()
-        """The other cache that scans keep for this shard."""
+        """The shard's cache of rows with many versions. It is kept here because scans use both caches."""
 
     def after(self, start: bytes, timestamp: int) -> bytes:
         """Return the key at which a forward scan at `timestamp` can start, after skipping any gaps at `start`."""

@@ -1,5 +1,8 @@
 """Finds the garbage versions of individual keys in ascending order, using a single iterator. PURE.
 
+A version is garbage if no reader at or after the *horizon* timestamp needs it. An ordinary iterator *gives up* after
+skipping many of the engine's own tombstones. The key is then read again with a *thorough* iterator, which does not.
+
 Invariant: a tombstone is never returned without all the versions that it hides.
 """
 

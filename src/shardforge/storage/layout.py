@@ -93,7 +93,7 @@ class ShardMetadata:
     epoch: int
     replicas: tuple[int, ...]
     data: str = DATA
-    """The engine's directory. It differs from `data` only while that is being replaced."""
+    """The name of the engine's directory. It differs from `data` only while the engine is being replaced."""
     installing: bool = False
     """Whether the engine comes from a snapshot, and the log may not have been reset to follow it yet."""
 

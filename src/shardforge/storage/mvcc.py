@@ -16,6 +16,9 @@
     m                             the membership of the shard's Raft group
     n ...                         this replica's change notes (`change_notes`), and the history of its terms
 
+A *user key* is the key of a row or index entry, and an *engine key* is any of the keys above. A transaction's *anchor*
+is the written key next to which its record is stored. A file is *linked* when the engine ingests it.
+
 The suffix is the complement of `timestamp << 1 | is_tombstone`, so a row's value needs no flag of its own. The values
 of intents, records and the applied state are opaque to this module. The read functions depend only on the contents of
 an engine or snapshot. They do not consider locks, pending commits or the visibility of intents.
@@ -507,7 +510,10 @@ class Garbage(NamedTuple):
     keys: list[bytes]
     resume: bytes | None
     retained: int
-    """The horizon at which the other versions superseded up to `until` become garbage, or 0 if there are none."""
+    """The horizon at which the retained versions that were superseded up to `until` will become garbage.
+
+    It is 0 if there are no such versions.
+    """
     looked: int
     """The number of pairs examined."""
 

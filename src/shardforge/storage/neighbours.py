@@ -1,7 +1,7 @@
 """Reads the versions or intents of many adjacent keys by stepping one iterator, instead of seeking to each. PURE.
 
-Large transactions read this way. The functions stop early when they hit something slow, and their callers then fall
-back to seeks. `mvcc` defines the key format.
+Large transactions read this way. The functions stop early at a large value or a long run of engine tombstones, and
+their callers then fall back to seeks. `mvcc` defines the key format, for versions and for intents (uncommitted writes).
 """
 
 from __future__ import annotations

@@ -28,7 +28,10 @@ SPARE_FILES: Final = 1000
 MIRROR_FILES: Final = SPARE_FILES // 2
 """The part of the pool that shards must leave for mirrors."""
 GROWTH_FILES_MAX: Final = 4000
-"""The number of files in a shard of the default size that was written entirely by bulk loads."""
+"""The most descriptors that a shard reserves for growth.
+
+It equals the number of files in a shard of the default size that was written entirely by bulk loads.
+"""
 LOW_SHARE: Final = 0.8
 """A node logs a warning when it holds this fraction of its maximum number of shards."""
 REMEDY: Final = "Raise the hard limit of open files (ulimit -n, or LimitNOFILE of systemd), and restart the node."

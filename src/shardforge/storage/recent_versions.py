@@ -1,7 +1,10 @@
 """Holds recently committed versions that a mirror's engine may not have yet, as an overlay for its readers. PURE.
 
-Invariant: a key's versions are added in timestamp order, and none is older than the engine's. So a version here that is
-visible to a reader supersedes all the engine's versions of that key.
+A *mirror* is a read-only instance of an engine that belongs to another process on this machine. Batches of commits are
+added here in log order, and dropped once the mirror's engine has them.
+
+Invariant: a key's versions are added in timestamp order, and each is at least as new as the engine's versions of that
+key. So a version here that is visible to a reader supersedes all the engine's versions of that key.
 """
 
 from __future__ import annotations

@@ -39,7 +39,8 @@ class RemovedKeys:
         spans: list[Bounds] = []
         for first, last, _, held in sorted(files):
             removed = self._weight * (bisect_right(keys, last) - bisect_left(keys, first))
-            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):  # a restart loses the sample
+            # `held`, the file's own tombstone count, survives a restart.
+            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):
                 continue
             if spans and first < spans[-1][1]:
                 spans[-1] = spans[-1][0], max(spans[-1][1], last + b"\x00")

@@ -1,5 +1,8 @@
 """Counts the uncompressed bytes that an engine holds for each *account*, a table or index (`encoding.accounts`).
 
+`RecentWrites` covers the data that is not flushed yet, and `rocksdb.file_tally` covers the files. Recent writes are
+summed in *segments* of a few thousand, and a segment is dropped once all its writes have been flushed.
+
 PURE.
 """
 
@@ -69,9 +72,9 @@ class RecentWrites:
         self._touched[-1].add(_EVERYBODY)
 
     def begin_flush(self) -> list[set[bytes]]:
-        """Record the start of a flush, and return what it covers for `end_flush`.
+        """Record the start of a flush, and return the sets of accounts that it covers, for `end_flush`.
 
-        Calls of these two must be serialized.
+        The caller must serialize its calls to `begin_flush` and `end_flush`.
         """
         covered = self._touched
         self._touched = [*covered, set()]

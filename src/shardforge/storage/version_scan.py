@@ -1,8 +1,12 @@
 """Reads the visible rows of a span in batches, from an iterator (`Walk`) over the engine's versions (`mvcc`). PURE.
 
-The scan seeks past a row's versions that the reader does not need, and skips runs of deleted rows using the shard's
-`Gaps`. In reverse, it uses the shard's `HotRows` to reach rows with many versions. If tables are interleaved, it also
-seeks past the rows of other tables. Each read starts with a seek, so many scans can share one iterator.
+The scan seeks past a row's versions that the reader does not need. It skips *gaps*, which are runs of deleted rows that
+earlier scans have recorded in the shard's `Gaps`, and records new ones. In reverse, it uses the shard's `HotRows` to
+reach rows with many versions. If tables are interleaved, it also seeks past the rows of other tables. Each read starts
+with a seek, so many scans can share one iterator.
+
+An iterator may *give up* after skipping many of the engine's own tombstones. The scan is then `stuck`, and its caller
+must continue with a *thorough* iterator, which never gives up.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
 """After this many consecutive useless pairs, a seek is faster than further steps."""
 SEEKS_MAX: Final = 15
-"""If consecutive keys have each needed a seek, up to this many more seek immediately before steps are tried again."""
+"""The most keys for which a scan seeks without trying steps first, after consecutive keys have each needed a seek."""
 PASSED_MIN: Final = limits.declare(__name__, "PASSED_MIN", 32, small=2)
 """Minimum number of versions between two rows for the gap to be worth recording."""
 LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
@@ -276,7 +280,10 @@ class VersionScan:
             step()
 
     def _takes_hot_row(self, walk: Walk, hot_rows: HotRows, found: list[Pair]) -> bool:
-        """In reverse, handle the next key with forward seeks if it was hot and is still next. Return whether it was."""
+        """In reverse, read the next key with forward seeks if `hot_rows` lists it.
+
+        Return whether the key was handled.
+        """
         end, count = self.end, len(found)
         key = hot_rows.before(end)
         if key is None or key < self.start:

@@ -1,8 +1,12 @@
 """Implements the RocksDB engine, with one instance and one column family per shard. `reader` has the read methods.
 
 All instances of a node share the block cache and the memtable memory (`SharedMemory`). A crash loses unflushed writes,
-which are then replayed from the shard's Raft log. RocksDB's own WAL is written only for mirrors. It is never synced,
-and is deleted before the engine is opened.
+which are then replayed from the shard's Raft log. RocksDB's own WAL is written only for *mirrors*, the read-only
+instances through which other processes follow this one. That WAL is never synced, and is deleted before the engine is
+opened.
+
+Two kinds of value are replaced by a short *stub* when they are written: very large values, which are stored as pieces
+under other keys (`large_values`), and the pieces of a sorted file that is waiting to be ingested (`piece_files`).
 """
 
 from __future__ import annotations
@@ -395,7 +399,7 @@ class RocksEngine(RocksReader):
 
     def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
         """Estimate the bytes that the versions of each account take within a span of user keys. Blocks."""
-        recent = self._recent.sizes(self._unflushed_entries())  # first, so that a concurrent flush hides nothing
+        recent = self._recent.sizes(self._unflushed_entries())  # read first, so that a concurrent flush hides no writes
         try:
             files = self._database.live_files()
         except Exception as error:

@@ -6,9 +6,11 @@
     \\xff \\x02 <key>                      an empty marker: pieces were written ahead, and may never get a stub
 
 rocksdict holds the GIL while it copies a value or reads its block from a file, which takes 60 to 200 ms for 50 MB. A
-piece takes less than a millisecond, and the caller yields between pieces. Pieces may be written ahead while a value is
-still arriving through the Raft log in fragments. Their checksum is then 0, which is harmless because it is used only in
-their keys.
+piece takes less than a millisecond, and the caller yields between pieces.
+
+A large value may arrive through the Raft log in several fragments. Each can be *written ahead* as a piece, before the
+batch that writes the stub. The whole value's checksum is not known yet, so these pieces use 0. That is harmless,
+because the checksum only forms part of the pieces' keys and is never verified.
 
 Invariant: a stub is written after its pieces, and the batch that deletes it also deletes them. So every engine state
 that has a stub also has its pieces.
@@ -32,11 +34,14 @@ STUBS_END: Final = _PIECES
 AHEAD: Final = b"\xff\x02"
 AHEAD_END: Final = b"\xff\x03"
 MARK: Final = bytes.fromhex("ffff6f3d9e5b4a7782d1a3c0")
-"""The prefix of every stub, including those of `piece_files`. No row has it, as rows start with their layout number."""
+"""The first bytes of every stub, both of a large value and of a piece of a file (`piece_files`).
+
+An encoded row starts with its layout number and not with these bytes, so no row is mistaken for a stub.
+"""
 _MAGIC: Final = MARK + bytes.fromhex("5be4f916")
 _STUB: Final = struct.Struct(">16sIII")
 STUB_BYTES: Final = _STUB.size
-"""The length alone distinguishes most values from a stub."""
+"""The length of every stub. Comparing lengths first rules out most values cheaply."""
 _SUMMED_AT_ONCE: Final = 8
 """Number of pieces to checksum in one step."""
 _NAME: Final = struct.Struct(">II")
@@ -136,7 +141,10 @@ class LargeValues:
         """
         self._whole = whole
         self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
-        """The stub of the pieces written ahead for each key, or None if some pieces may be missing."""
+        """Maps each key with pieces written ahead to a stub that describes the pieces so far.
+
+        The value is None for a key that was found when the engine opened, because some of its pieces may be missing.
+        """
         self._stubs: dict[bytes, Stub] = {}
         for key, value in found:
             stub = stub_of(value)
@@ -169,7 +177,10 @@ class LargeValues:
         return found
 
     def piece_ahead(self, key: bytes, number: int, data: bytes) -> list[Write]:
-        """Return the writes for the next piece of `key`'s future value, or none if an earlier piece is missing."""
+        """Return the writes that store the next piece of `key`'s future value.
+
+        The list is empty if an earlier piece is missing, or if the key already has a large value.
+        """
         before = self.ahead.get(key) if number else Stub(0, 0, 0)
         if before is None or before.pieces != number or key in self._stubs:
             return []
@@ -177,7 +188,10 @@ class LargeValues:
         return [(AHEAD + key, b""), (_PIECES + key + _NAME.pack(0, number), data)]
 
     def stubs_ahead(self, writes: Sequence[Write]) -> Iterator[tuple[int, Stub]]:
-        """Iterate over the indexes in a batch whose value is the stub of pieces written ahead, with that stub."""
+        """Find the writes in a batch that store the stub of a value that was written ahead.
+
+        Yield (index, stub) pairs.
+        """
         for place, (key, value) in enumerate(writes):
             stub = self.ahead.get(key)
             if stub is not None and value == stub.encoded():

@@ -1,4 +1,4 @@
-"""Converts a batch into a RocksDB `WriteBatch`, and counts its bytes per account in the same pass."""
+"""Converts a batch into a RocksDB `WriteBatch`, and counts its bytes per *account* (table or index) as it does so."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.storage.batches import Batch, Versions
 from shardforge.storage.tally import user_key_at
 
 _VERSION_BYTES: Final = 9
-"""A version's key is longer than the user key by its prefix byte and its suffix."""
+"""The bytes that a version's engine key adds to the user key: a prefix byte and the timestamp suffix."""
 
 
 @final

@@ -26,14 +26,20 @@ _MEMTABLES_MAX: Final = 4
 A higher number uses no more memory, because the memtable budget is shared.
 """
 _ARENA_BLOCK_SIZE: Final = 64 << 10
-"""The shared memory that a nearly empty shard uses. RocksDB's default is 1 MB."""
+"""A memtable's allocation unit, which even a nearly empty shard takes from the shared memory. The default is 1 MB."""
 _REMOVED_WINDOW: Final = 50_000
 """A file is compacted immediately if this many consecutive keys are nearly all tombstones, which slow every scan."""
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_BYTES: Final = 64 << 10
-"""RocksDB starts a new manifest at this size. Opening a mirror holds the GIL for a time that is quadratic in it."""
+"""RocksDB starts a new manifest at this size.
+
+Opening a mirror (a secondary instance) holds the GIL for a time that is quadratic in the manifest's size.
+"""
 _LOG_AHEAD: Final = 64 << 10
-"""The space that RocksDB preallocates for its WAL at a time. With one column family, the limit has no other effect."""
+"""The space that RocksDB preallocates for its WAL at a time.
+
+It is set through `max_total_wal_size`, which has no other effect when there is only one column family.
+"""
 _NEVER: Final = 1 << 20
 
 PROPERTIES: Final = {

@@ -1,6 +1,9 @@
 """Stores the pieces of sorted files that are not linked yet in separate files, rather than inside RocksDB.
 
-    f <name> <number>     in RocksDB: a stub that records the piece's location
+A bulk load replicates a sorted file through the Raft log in *pieces*, each written to the engine as a value. Afterwards
+the file is *linked*, which means that RocksDB ingests it. Until then, the pieces are stored as follows:
+
+    f <name> <number>     in RocksDB: a stub (a short placeholder) that records the piece's location
     000007.pieces         the pieces of one sorted file, concatenated
 
 To readers, the pieces look like normal values. But they do not fill memtables, and compactions do not rewrite them.
@@ -65,7 +68,10 @@ class PieceReader:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.later: PieceReader | None = None
-        """The next reader, kept alive by this one, whose holder may also need files that become unused later."""
+        """The reader that replaced this one.
+
+        This reference keeps it alive, because a holder of this reader may also need the files that become unused later.
+        """
 
     def read(self, stub: bytes) -> bytes:
         """Read the piece that a stub refers to. Raises MissingPieceError and OSError."""

@@ -1,7 +1,9 @@
-"""Implements reads from a RocksDB instance, for both engines and mirrors.
+"""Implements reads from a RocksDB instance, for both engines and mirrors (read-only secondary instances).
+
+A very large value is stored in pieces, with a short *stub* under its own key (`large_values`). Most methods resolve
+stubs.
 
 rocksdict 0.3.29 has these pitfalls, which tests cover:
-
 - Its item iterators end silently at a corrupt block. So whenever one ends by itself, rather than at a key past the
   span, the end is confirmed by checking the status of a plain iterator.
 - Iterators over its snapshots see later writes. So a snapshot here is an open iterator.
@@ -11,9 +13,10 @@ Forward iterators are given the end of their span. Otherwise one that finds noth
 tombstones that follow (after dropping a table of 2,000 rows: 1.7 ms instead of 2.4 us for each lookup of a new key).
 
 Iterators are also pooled. A pooled iterator is dropped at the next write, because it shows an earlier state, and soon
-after a flush, because it pins memory. It cannot have a bound, so it gives up after a few tombstones. It does not count
-keys under a range tombstone, and steps through them if they are in the same memtable. So the pool is not used between
-`delete_span` and the end of the next flush.
+after a flush, because it pins memory. It cannot have a bound, so it is made to *give up* after a few tombstones, and
+the read is then repeated with a bounded iterator. Keys under a range tombstone do not count towards that limit, and the
+iterator steps through them if they are in the same memtable. So the pool is not used between `delete_span` and the end
+of the next flush.
 
 Measured with 100-byte values on one core: get takes 2.4 us in the memtable and 4 us in an SST, a snapshot 0.4 us, and a
 four-key batch 3.9 us. A chunked scan reads 2 million pairs/s. Multi-get saves at most 1 us per key over single gets.
@@ -156,7 +159,7 @@ class RocksReader:
     def pair_below(self, cursor: Any, end: bytes, database: Any = None) -> Pair | None:
         """Return the cursor's current pair, or None if it is past `end`.
 
-        `database` is the cursor's, if it may be old.
+        `database` is the instance that the cursor reads, if the engine may have switched to another instance since.
         """
         if not cursor.valid():
             self.check(cursor, database)
@@ -263,7 +266,7 @@ class RocksReader:
         return RocksSnapshot(self.iterator(), self, self._database, pieces, yields=yields)
 
     def walk(self, end: bytes, *, thorough: bool = False) -> RocksWalk:
-        """Open an iterator on the current state, for keys below `end` at least. A `thorough` one never gives up."""
+        """Open an iterator on the current state, for keys below `end` at least. With `thorough`, it never gives up."""
         kept = self._cursors
         if thorough or self._cleared != self._flushed:
             bound = None if self.has_large_values else end  # the pieces of large values sort after every span

@@ -31,7 +31,7 @@ class RocksExport:
     """An exported checkpoint. It takes no extra space until the engine compacts its files."""
 
     def __init__(self, engine: Engine, folder: Path) -> None:
-        """Raises StorageError, OSError."""
+        """Create the checkpoint in `folder`, and list its files. Raises StorageError and OSError."""
         self._folder = folder
         self.place = str(folder.absolute())
         try:

@@ -78,7 +78,7 @@ class FileSizes:
         return [size + more for size, more in zip(self._bytes_of(spans), large, strict=True)]
 
     def _bytes_of(self, spans: Sequence[Bounds]) -> list[int]:
-        """Read each file's index once, because a test suite empties hundreds of tables together."""
+        """Return the bytes in each span. Each file's index is read only once, since there may be hundreds of spans."""
         sizes = [0] * len(spans)
         for file in self._files:
             met = [n for n, (start, end) in enumerate(spans) if file["start_key"] < end and start <= file["end_key"]]

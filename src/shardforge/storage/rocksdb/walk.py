@@ -17,16 +17,17 @@ class RocksWalk:
     """A `Walk` over a RocksDB iterator. It exposes the iterator's own methods, so each step costs only one call."""
 
     def __init__(self, engine: RocksReader, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
-        """`kept` is the engine's iterator pool for this state.
+        """Wrap a cursor. `kept` is the engine's pool of iterators over the current state.
 
-        A `brief` cursor comes from it, and is returned to it.
+        A `brief` cursor is one that gives up after a few tombstones. It comes from the pool, and `close` returns it
+        there.
         """
         self.key: Any = cursor.key
         self.value: Any = cursor.value
         self.next: Any = cursor.next
         self.previous: Any = cursor.prev
         self.bound = bound
-        """rocksdict only borrows these bytes, so they must outlive the cursor."""
+        """The cursor's upper bound. rocksdict only borrows these bytes, so they must outlive the cursor."""
         self._engine = engine
         self._database: Any = engine._database
         self._pieces = engine._pieces.reader
@@ -51,7 +52,7 @@ class RocksWalk:
             self.previous()
 
     def gave_up(self) -> bool:
-        """Whether it is on no pair because it hit too many tombstones, rather than the end. Raises StorageError."""
+        """Whether the iterator has no pair because it hit too many tombstones, not the end. Raises StorageError."""
         if not self._brief:
             self._engine.check(self._cursor, self._database)
             return False

@@ -1,9 +1,12 @@
 """Reads and compares individual columns of stored rows, without decoding the whole row. PURE.
 
-This module is written for mypyc, which compiles each of librt's reads to a few machine instructions. Its counterpart in
-the plain build is the `struct` decoder in `rowcodec`, which also describes the row format and its layouts.
+A *layout* is one version of a table's columns, and each row starts with the number of its layout. `rowcodec` describes
+the row format.
 
-Invariant: a field's value equals the value that that decoder returns.
+This module is written for mypyc, which compiles each of librt's reads to a few machine instructions. The uncompiled
+build uses the `struct` decoder in `rowcodec` instead.
+
+Invariant: a field's value equals the value that the `struct` decoder returns.
 """
 
 from __future__ import annotations

@@ -104,7 +104,11 @@ class StoredVector(LazyVector):
         return parse_entries(self.stored)
 
     def find(self, lexeme: str, prefix: bool) -> Sequence[Entry]:
-        """Inner quotes are escaped, so `["` either starts an entry, or ends a lexeme and precedes a comma."""
+        """Return the result of `entries_of`, by searching the stored text for `["` followed by the lexeme.
+
+        Inner quotes are escaped, so `["` either starts an entry, or ends a lexeme and precedes a comma. Only a search
+        for an empty lexeme or one that starts with a comma is therefore ambiguous, and it parses the whole text.
+        """
         if lexeme[:1] in ("", ",") or len(lexeme) > self.size:
             return entries_of(self.entries, lexeme, prefix)
         stored, name = self.stored, encode_basestring(lexeme).encode()

@@ -1,5 +1,7 @@
 """Converts blocks of stored rows to columns and back, with vectorized operations. PURE.
 
+A *layout* is one version of a table's columns. Each row records the layout that it was written with.
+
 A column holds its values in the same encoding as rows do (`rowcodec`): fixed-width values as a numpy array, and all
 others as raw bytes. So this works for every type, and only code that inspects values has to interpret them. Converting
 100,000 rows of ten columns takes about 50 ms in either direction.

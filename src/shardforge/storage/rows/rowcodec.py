@@ -12,8 +12,8 @@ Those that the newest layout lacks are skipped.
 
 Invariant: decode(encode(row)) equals the row, including numeric scales and array bounds.
 
-The plain build decodes rows with `struct`, and the compiled build field by field (`fields`). Encoders and decoders are
-methods rather than closures, because compiled closures form reference cycles and would outlive their plans.
+The uncompiled build decodes rows with `struct`, and the mypyc build field by field (`fields`). Encoders and decoders
+are methods rather than closures, because compiled closures form reference cycles and would outlive their plans.
 """
 
 from __future__ import annotations
@@ -397,7 +397,7 @@ class RowCodec:
         return wanted, [None if position < 0 else self._constants[position] for position in positions]
 
     def plain_decoder(self, positions: Sequence[int]) -> Decoder:
-        """Return the decoder that the plain build uses."""
+        """Return the `struct` decoder, which the uncompiled build uses."""
         wanted, constants = self._wanted(positions)
         if len(self._layouts) == 1:
             return _RowDecoder(self._layouts[0], wanted, constants).decode

@@ -27,7 +27,7 @@ class Seen(NamedTuple):
     decided: bytes
     """The last key if its visible version was found, so that its older versions must be ignored. Otherwise b""."""
     newest: int
-    """No examined version, not even a tombstone, is between this timestamp and the reader's."""
+    """A timestamp such that no examined version, not even a tombstone, lies between it and the reader's timestamp."""
 
     def taken(self, places: Any) -> Seen:
         """Return the rows at the given indexes."""

@@ -74,7 +74,10 @@ def in_columns(pairs: Iterator[Pair], size: int) -> Iterator[Pairs]:
 
 
 def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
-    """Like `side_by_side`, and also yield whether the range has no stub or range tombstone. Raises UnusualError."""
+    """Like `side_by_side`, and also yield whether the range has no large value and no range tombstone.
+
+    Raises UnsupportedFormatError.
+    """
     if copy.files is None:
         raise UnsupportedFormatError
     tables = [(file, Table(file.path)) for file in copy.files if file.first < end and start <= file.last]
@@ -92,7 +95,10 @@ def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterat
 
 
 def side_by_side(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[tuple[list[Pairs], bytes]]:
-    """Advance sorted sources in lockstep, yielding their pairs up to a key, and that key. Each has a lower bound."""
+    """Advance sorted sources in lockstep. Each step yields all their pairs up to some key, and that key.
+
+    Each source is given with a lower bound on its keys, and is not read until the merge reaches that bound.
+    """
     waiting = sorted(sources, key=lambda source: source[0], reverse=True)
     reading: list[_FileReader] = []
     while True:

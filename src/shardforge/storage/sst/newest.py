@@ -1,9 +1,9 @@
 """Records the newest timestamp in each SST file, so that an incremental backup can skip older files.
 
-RocksDB's Python binding cannot collect this while a file is written. So the first backup that reads all versions of a
-file stores it in an extended attribute. Files are immutable, and all hard links share the attribute, so it survives
-restarts and splits, and disappears with its file. If the attribute is missing, for example because the file system has
-no extended attributes, the file is read.
+RocksDB's Python binding cannot collect this timestamp while a file is written. So the first backup that reads all
+versions of a file stores the timestamp in an extended attribute of the file. Files are immutable, and all hard links
+share the attribute, so it survives restarts and splits, and disappears with its file. If the attribute is missing, for
+example because the file system has no extended attributes, the file is read.
 """
 
 from __future__ import annotations

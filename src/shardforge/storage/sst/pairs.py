@@ -62,7 +62,7 @@ def pairs_of(pairs: Sequence[Pair]) -> Pairs:
 
 
 def pairs_in(blocks: Sequence[bytes]) -> Pairs:
-    """Decode the pairs of consecutive blocks. Raises UnusualError."""
+    """Decode the pairs of consecutive blocks. Raises UnsupportedFormatError."""
     data = np.frombuffer(b"".join([*blocks, bytes(_PADDING)]), np.uint8)
     ends = np.cumsum(np.fromiter(map(len, blocks), np.int64, len(blocks)))
     starts, limits = _stretches(data, ends)

@@ -59,7 +59,7 @@ class Table:
     """One memory-mapped SST file."""
 
     def __init__(self, path: Path) -> None:
-        """Raises: UnusualError."""
+        """Map the file, and read its footer. Raises UnsupportedFormatError."""
         try:
             with path.open("rb") as file:
                 self._file = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
@@ -82,7 +82,7 @@ class Table:
         return [] if place is None else [(key[:-8], end) for key, end in _entries(self._block(place))]
 
     def pairs(self, start: bytes, end: bytes) -> Iterator[Pairs]:
-        """Iterate over the entries with start <= key < end. Raises UnusualError."""
+        """Iterate over the entries with start <= key < end. Raises UnsupportedFormatError."""
         lasts, places = self._indexed_blocks(start, end)
         at, behind = bisect_left(lasts, start), bisect_left(lasts, end) + 1
         while at < min(behind, len(places)):
@@ -112,18 +112,21 @@ class Table:
         return keys - _KEY_TRAILER * count + values, stored
 
     def blocks(self) -> list[tuple[bytes, _BlockHandle]]:
-        """Return an upper key bound and the location for each data block. Raises UnusualError."""
+        """Return an upper key bound and the location for each data block. Raises UnsupportedFormatError."""
         return list(zip(*self._indexed_blocks(b"", _BEHIND_ALL), strict=True))
 
     def pair_sizes(self, places: Sequence[_BlockHandle]) -> Iterator[tuple[bytes, int]]:
-        """Iterate over the key and size of each pair in the given blocks, skipping deletions. Raises UnusualError."""
+        """Iterate over the key and size of each put in the given blocks. Raises UnsupportedFormatError."""
         for block in self._blocks(places):
             for key, value in _entries(block):
                 if key[-_KEY_TRAILER] == _PUT:
                     yield key[:-_KEY_TRAILER], len(key) - _KEY_TRAILER + len(value)
 
     def check(self) -> None:
-        """Verify the checksums of all blocks, and that the blocks cover the whole file. Raises UnusualError."""
+        """Verify the checksums of all blocks, and that the blocks cover the whole file.
+
+        Raises UnsupportedFormatError.
+        """
         kind = self.properties().get(_INDEX_KIND)
         places = [self._meta, self._index, *self._parts.values()]
         for name, place in self._parts.items():
@@ -143,7 +146,7 @@ class Table:
             raise UnsupportedFormatError
 
     def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
-        """Like `_indexed`, for at least the blocks that may overlap a span. Raises UnusualError."""
+        """Like `_indexed`, for at least the blocks that may overlap a span. Raises UnsupportedFormatError."""
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
             raise UnsupportedFormatError
@@ -161,7 +164,7 @@ class Table:
         return next(self._blocks([place]))
 
     def _blocks(self, places: Sequence[_BlockHandle]) -> Iterator[bytes]:
-        """Read, verify and decompress blocks. Raises UnusualError."""
+        """Read, verify and decompress blocks. Raises UnsupportedFormatError."""
         data = memoryview(self._file)
         for start, size in places:
             end = start + size

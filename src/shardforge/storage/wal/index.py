@@ -1,6 +1,7 @@
 """Keeps the in-memory index of a Raft log: the term and file location of each entry, in flat arrays. PURE.
 
-It also implements the effect of each kind of record, so that a live log and a recovered one cannot differ.
+It also implements the effect of each kind of record, so that a live log and a recovered one cannot differ. The *base*
+is the entry just before the first one that the log still holds.
 
 Invariant: the log holds the indexes from base + 1 to last without a gap, and terms never decrease.
 """

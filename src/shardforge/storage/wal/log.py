@@ -452,7 +452,7 @@ class RaftLog:
             return self._durable_index
 
     def try_write(self) -> int | None:
-        """Write small pending changes into preallocated space. Return the descriptor to sync, or None if not done.
+        """Write small pending changes into preallocated space. Return the descriptor to sync, or None to use `sync`.
 
         No other write runs concurrently, so this needs no lock. Raises the same errors as `sync`.
         """

@@ -1,6 +1,8 @@
 """Salvages the readable entries of a corrupt log into a new log.
 
-This is only for a shard's sole replica. Any other replica is rebuilt from its peers.
+This is only for a shard's sole replica. Any other replica is rebuilt from its peers. `SalvagedLog` replays every
+segment, and resumes at the next intact record after each corrupt one. `rewrite_log` then writes the entries that the
+caller keeps as one new segment.
 """
 
 from __future__ import annotations
