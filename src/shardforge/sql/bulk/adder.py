@@ -1,6 +1,8 @@
 """Ingests the output of loads, index builds and table rewrites. It is modeled on CockroachDB's `BulkAdder`.
 
-A worker buffers keys in any order. Each full buffer, called a run, is sorted, written as files and ingested.
+A worker buffers keys in any order. Each full buffer is called a *run*. The node passes each of the worker's progress
+reports to `Adder.add`, which has a full run sorted, checked for duplicate keys, written as files and ingested. At the
+end, `Adder.finish` checks for duplicates across all runs.
 """
 
 from __future__ import annotations

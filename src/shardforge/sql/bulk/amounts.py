@@ -32,7 +32,7 @@ def _parts[R: Routed](router: Router[R], spans: Sequence[Bounds]) -> dict[R, lis
 
 
 async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
-    """Sum the bytes of the given accounts, with one call to each shard that overlaps the spans. Raises 57P03."""
+    """Sum the bytes of each account (table or index), with one call to each shard in the spans. Raises 57P03."""
     if coordinator.stale is not None:
         replicas = _parts(coordinator.stale.router, spans)
         found = [await stored_tally(checked(one, INFINITY).engine, one.descriptor, accounts) for one in replicas]
@@ -52,7 +52,10 @@ async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: 
 async def amount_in(
     coordinator: Coordinator, spans: Sequence[Bounds], space: IndexSpace | None = None, *, enough: int = 0
 ) -> Amount:
-    """Estimate one index's entries in the spans, or all keys. See `Measure` for `enough`. Raises 57P03."""
+    """Estimate the rows and bytes in the spans, counting only the index `space` if given. Raises 57P03.
+
+    If `enough` is not 0, counting may stop once that many rows have been found.
+    """
     owned = b"" if space is None else space.owner_filter()
     found, owns = Amount(0, 0, 0), None if space is None else space.owner()
     if coordinator.stale is not None:

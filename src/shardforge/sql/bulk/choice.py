@@ -27,7 +27,10 @@ BACKUP_BYTES: Final = limits.declare(__name__, "BACKUP_BYTES", 2 << 20, small=51
 BACKUP_BYTES_IN_MEMORY: Final = 512
 """The threshold for an in-memory node, which starts no worker process."""
 SERIES_ROWS: Final = 1000
-"""A session's DDL on tables of at least this size is summed, as when restoring a dump, since one worker serves all."""
+"""The minimum rows of a table whose DDL counts towards a session's series of jobs, as when restoring a dump.
+
+The sizes in a series are summed and compared with `DDL_ROWS`, since one worker process can serve all its jobs.
+"""
 _DDL: Final = ("index", "rewrite", "check")
 
 
@@ -42,10 +45,10 @@ class Chooser:
         self._series_until = 0.0
 
     def choose(self, kind: Kind, size: int = 0, *, exact: bool = True, waits: bool = False) -> Workers | None:
-        """Count a job, and return the workers if they should run it.
+        """Record a job in the statistics, and return the workers if they should run it, or else None.
 
-        A job that is not `exact` never goes to workers, whatever the setting. While all workers are busy, only a job
-        that `waits` for them does.
+        `exact` means that a worker can compute exactly the same result as the node. Any other job runs in the node,
+        whatever the setting. While all workers are busy, a job goes to them only if `waits` is set.
         """
         workers = self._workers
         if workers is None:
@@ -73,8 +76,8 @@ class Chooser:
         return {"copy": COPY_BYTES, "columns": COLUMNS_ROWS, "digest": DIGEST_BYTES}[kind]
 
     def _rows_of_series(self) -> int:
-        """A pause resets the sum.
+        """Return the total rows of the session's recent DDL jobs, or 0 after a pause.
 
-        Otherwise a pooled session would start a worker for each of its infrequent statements.
+        Without that reset, a pooled session would start a worker for each of its infrequent statements.
         """
         return self._series_rows if asyncio.get_running_loop().time() < self._series_until else 0

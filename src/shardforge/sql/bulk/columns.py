@@ -1,8 +1,8 @@
 """The worker job that reads a table's stored rows for the columnar copy, and writes them as Arrow files.
 
-Each row has a *fingerprint*, a hash of its key and its version's timestamp. For a row that is no newer than the copy,
-only the fingerprint is sent. A copy can thus find out which of its rows still exist however far it has fallen behind,
-even after the versions that record the deletions have been garbage-collected.
+Each row has a *fingerprint*, a hash of its key and its version's timestamp. For a row that is no newer than the
+columnar copy, only the fingerprint is sent. The columnar copy can thus find out which of its rows still exist however
+far it has fallen behind, even after the versions that record the deletions have been garbage-collected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The worker job that computes the digest of an engine's copy, for `cluster verify`."""
+"""The worker job that computes the digest of an engine's copy (a checkpoint), for `cluster verify`."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ _ODD_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
 _KEYS_MAX: Final = 64
 """The key order of larger objects is not cached."""
 _LEVELS_MAX: Final = 500
-"""C accepts far deeper nesting than the type's functions do, so deeper documents are left to those functions."""
+"""Deeper documents are left to the type's input function, because the C parser accepts far deeper nesting."""
 _BLANKS: Final = " \t\n\r"
 
 

@@ -1,7 +1,8 @@
 """The worker job for a COPY into a table that other sessions can access: it encodes the rows and index entries.
 
-The session then either writes them or only locks them. In the second case, the worker buffers them and writes files
-when the transaction commits.
+For each block of data, the session calls `read` and then `encode`. The session either writes the returned rows itself,
+or only locks their keys. In the second case, the worker buffers the rows, and `write` turns them into files when the
+transaction commits.
 """
 
 from __future__ import annotations

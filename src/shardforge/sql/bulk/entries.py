@@ -71,7 +71,7 @@ class KeyPart(NamedTuple):
 
 
 _COMPUTED: Final = 1 << 20
-"""A block stores an index's computed values under this number plus their position in the index."""
+"""The offset of pseudo column ids. A block stores a computed index column under this plus its position in the index."""
 NOTHING_COMPUTED: Final[Mapping[int, Coded]] = MappingProxyType({})
 
 
@@ -90,9 +90,9 @@ def parts_of(table: Table, index: Index) -> list[KeyPart]:
 
 
 def indexed_values(table: Table, part: IndexColumn, block: Mapping[int, Column], computed: Coded | None) -> Coded:
-    """Return the values of an index column, or its sort keys if it stores those.
+    """Return the values of an index column, or their sort keys if the index stores those.
 
-    `computed` is its expression's value.
+    For an expression column, `computed` holds the expression's values. It is None for a table column.
     """
     oid = encoded_type(table, part)
     if computed is None:

@@ -1,5 +1,8 @@
 """Evaluates expressions in a worker on the distinct rows of a block, using the executor's own functions.
 
+A *formula* is a set of serialized expressions (`formulas`). It is either a *rule* that each row must satisfy, or the
+predicate and expressions of an index (`Indexed`).
+
 A worker never raises a SQL error. If an expression fails or needs a session, the block's rows are sent to the node for
 evaluation.
 """
@@ -60,9 +63,9 @@ class Evaluator:
         return {attnum: block[attnum].taken(firsts) for attnum, _ in self.columns}, codes
 
     def results(self, block: Block) -> list[Any] | None:
-        """Return for each row whether it satisfies the rule, or the result of `Indexed`.
+        """Return one result per row: whether it satisfies the rule or, for an index, the tuple that `Indexed` computes.
 
-        None if the node must evaluate.
+        Return None if the node must evaluate the rows.
         """
         if not self._packed:
             return None

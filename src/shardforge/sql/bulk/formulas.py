@@ -37,9 +37,9 @@ class Indexed(NamedTuple):
         return [*([] if self.predicate is None else [self.predicate]), *self.values]
 
     def compiled(self, layout: Layout, context: Any) -> Callable[[Sequence[Row]], list[Row]]:
-        """Compile the formula into a function of rows.
+        """Compile the formula into a function that maps each row to (has index entries, *expression values).
 
-        Values are skipped for a row without entries, as they may fail.
+        The expressions are not evaluated for a row without entries, because they might fail on that row.
         """
         holds = None if self.predicate is None else compile_expression(self.predicate, layout)
         values = [compile_expression(value, layout) for value in self.values]
@@ -102,7 +102,7 @@ def calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
 
 
 def typed_columns(table: Table, attnums: Iterable[int]) -> tuple[tuple[int, int], ...]:
-    """Return (attnum, type) of stored columns in layout order. A row needs a column, so the default is the first."""
+    """Return the (attnum, type) of the given columns in stored order, or of the first column if none is given."""
     wanted, layout = set(attnums), table.layouts[-1]
     return tuple((attnum, oid) for attnum, oid in layout if attnum in wanted) or (layout[0],)
 

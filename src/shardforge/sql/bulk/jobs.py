@@ -1,7 +1,8 @@
 """The worker jobs that produce files: `Load` for COPY data, and `Copying` for index builds and table rewrites.
 
-A job buffers rows until a run is full, receives a timestamp, writes the run as files, and continues. Its memory is
-therefore bounded, and each file is ingested while the next run is being buffered.
+A *run* is the batch of rows and index entries that is sorted in memory at once. The node calls `gather` until a run is
+full, and then `sort`, `write` with a timestamp, and `clear` (see `adder`). A job's memory is therefore bounded, and
+each file is ingested while the next run is being buffered.
 """
 
 from __future__ import annotations
@@ -105,8 +106,9 @@ class _Job:
         return min(found, key=lambda twice: twice.second, default=None)
 
     def entry_of(self, twice: Sequence[int], *others: Sequence[Seen]) -> tuple[bytes, bytes]:
-        """Return the duplicate key in the job's only index, and the key of a row that has it if its run is still
-        buffered.
+        """Return the duplicate key in the job's only index, and the key of a row that has it.
+
+        The row's key is empty if its run is no longer buffered. Both are empty for a job that writes a whole table.
         """
         if self._whole:
             return b"", b""
@@ -183,9 +185,9 @@ class Copying(_Job):
         self._steps = self._gathering(stored.stored_rows(request.copies, old, request.timestamp, request.spans))
 
     def gather(self, answers: list[bytes] | None = None) -> Progress:
-        """Buffer rows until the run is full, the node must evaluate rows, or progress is due.
+        """Buffer rows until the run is full, the node must evaluate rows, or a progress report is due.
 
-        `answers` are its results.
+        `answers` holds the node's results for the rows that the previous report asked it to evaluate.
         """
         return self._steps.send(answers)
 

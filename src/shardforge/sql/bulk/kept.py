@@ -1,4 +1,8 @@
-"""Buffers rows and index entries as sorted runs on disk until their transaction commits, then writes them as files."""
+"""Buffers rows and index entries as sorted runs on disk until their transaction commits, then writes them as files.
+
+A *run* is a batch that was sorted in memory at once. `encoding` uses this for a COPY into a table that is in use, whose
+files can be written only when the commit timestamp is known.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +28,9 @@ class BufferedRuns:
         self._path = folder / f"{name}.run"
         self._aside: list[Path] = []
         self._last: tuple[pa.Array, pa.Array] | None = None
-        """The run that stays in memory.
+        """The last run, which stays in memory.
 
-        All runs survive `write`, because the caller repeats it after a leader change.
+        All runs survive `write`, because the caller repeats that call after a leader change.
         """
 
     @property

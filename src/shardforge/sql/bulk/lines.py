@@ -55,7 +55,7 @@ class Lines:
         return self._given[1]
 
     def _whole(self, data: bytes, final: bool) -> bytes:
-        """Append data and return the complete lines. `final` marks the last data. Raises DoubtError."""
+        """Append data and return the complete lines. `final` marks the last data. Raises FallbackError."""
         data, self._rest = b"" if self._ended else self._rest + data, b""
         if isinstance(self._reader, TupleReader):  # the session has already split the stream into tuples
             if not self._reader.is_whole(data):
@@ -82,7 +82,7 @@ class Lines:
         return FallbackError()
 
     def completed(self, numbers: Numbers) -> tuple[dict[int, Column], int]:
-        """Return all columns of the last block, including defaults, and its row count. Raises DoubtError."""
+        """Return all columns of the last block, including defaults, and its row count. Raises FallbackError."""
         if self._given is None:
             raise FallbackError
         (block, count), self._given = self._given, None

@@ -1,4 +1,9 @@
-"""Defines the messages between a node and its workers. It avoids importing numpy and pyarrow, which is slow. PURE."""
+"""Defines the messages between a node and its workers. It avoids importing numpy and pyarrow, which is slow. PURE.
+
+Each `Request` starts one kind of job, and most other classes are the results of that job's methods. A *run* is the
+batch of keys that a worker sorts in memory at once. An engine's *copy* is a checkpoint that the worker reads. In a
+request, `plain` means that files are written in the format of in-memory engines.
+"""
 
 from __future__ import annotations
 
@@ -147,17 +152,22 @@ class EncodeRequest(msgspec.Struct, frozen=True, tag=True):
 
 
 class Portion(msgspec.Struct, frozen=True):
-    """A batch of encoded rows, and their entries in the `plain` indexes."""
+    """A batch of encoded rows, and their entries in the indexes that depend only on column values (`Index.plain`)."""
 
     keys: list[bytes]
     rows: list[bytes]
     unique: list[tuple[bytes, int]]
     """The entries that must be unique, each with the index of its row."""
     others: list[tuple[bytes, int]]
+    """The entries that need not be unique, in the same form."""
 
 
 class Reading(enum.Enum):
-    """The outcome of parsing a block of lines."""
+    """The outcome of parsing a block of lines.
+
+    MADE means that it was parsed. With LEFT, the row-by-row reader must parse this block, and with OVER all later data
+    too.
+    """
 
     MADE = "made"
     LEFT = "somebody else has to read these lines"

@@ -11,9 +11,9 @@ from shardforge.storage.rows.rowblocks import Column, width_of
 
 
 def number_column(ranges: Sequence[tuple[int, int, int]], count: int, oid: int) -> Column:
-    """Expand ranges into an integer column.
+    """Expand (first, step, count) ranges into an integer column.
 
-    Raises DoubtError if there are too few values, or one overflows the type.
+    Raises FallbackError if there are too few values, or if a value overflows the type.
     """
     if sum(length for _, _, length in ranges) != count:
         raise FallbackError

@@ -1,4 +1,4 @@
-"""The worker job for a backup: packs the versions in an engine's copy into pages.
+"""The worker job for a backup: packs the versions in an engine's copy (a checkpoint) into pages.
 
 A page is a MessagePack list of key-value pairs, compressed like a block of the backup. The node forwards it without
 decoding it. An incremental backup reads only what may have changed (`storage/changes.py`).

@@ -1,4 +1,9 @@
-"""Decodes the two forms of a restore page: a list of rows, or backup blocks as they were stored. PURE."""
+"""Decodes the pages of rows that a restore receives. PURE.
+
+A page has one of two forms: a list of rows, or backup blocks as they were stored. Blocks hold versions, so the rows are
+found by applying each backup's changes in order. The rows are then *renumbered*, which replaces the ids of the
+backed-up tables and types by those of the restored ones.
+"""
 
 from __future__ import annotations
 

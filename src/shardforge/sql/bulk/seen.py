@@ -1,7 +1,8 @@
 """Detects duplicate unique keys within a run, across runs, and across the runs of several workers.
 
-The keys are stored in a file with their row numbers. Runs that do not overlap cannot share a key, which is the usual
-case because rows tend to arrive in key order. Only otherwise are all keys compared, by their hashes.
+A *run* is a batch of keys that a worker sorts in memory at once. The keys are stored in a file with their row numbers.
+Runs that do not overlap cannot share a key, which is the usual case because rows tend to arrive in key order. All keys
+are compared, by their hashes, only if some runs overlap or one run contains a duplicate.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The worker's side of a job that reads stored rows: it reads the copies that `sources` made."""
+"""The worker's side of a job that reads stored rows: it reads the shard copies that `sources` made.
+
+A *copy* is either the checkpoint of an engine on this machine, or a file of versions fetched from another node. This
+module selects the versions that are visible at a timestamp, and decodes them into blocks of columns.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Finds the key ranges of a colocated table in a shard's copy, so that a worker can skip the other tables. PURE."""
+"""Finds the key ranges of a colocated table in a shard's checkpoint, so that a worker can skip other tables. PURE.
+
+Colocated tables are interleaved by tenant. The search seeks from tenant to tenant, and leaves out only long runs of
+other tables' keys.
+"""
 
 from __future__ import annotations
 

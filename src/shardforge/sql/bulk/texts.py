@@ -1,7 +1,7 @@
 """Parses COPY FROM data in text or CSV format into whole columns in stored form. PURE.
 
 pyarrow splits the data into fields. Input that it would parse differently from PostgreSQL is detected before or after
-parsing, and raises DoubtError. The caller then parses those lines row by row, and reports the error if there is one.
+parsing, and raises FallbackError. The caller then parses those lines row by row, and reports the error if there is one.
 
 Numbers, dates, texts and jsonb are converted a column at a time. If a column has a value in an unusual format, and for
 all other types, each value goes through the type's input function.
@@ -77,13 +77,13 @@ class TextReader:
         self._types = {
             name: _AT_ONCE.get(column.type_oid, pa.string()) for name, column in zip(names, columns, strict=True)
         }
-        """The types to which pyarrow converts while parsing.
+        """The types to which pyarrow converts the columns while parsing.
 
-        After the first value in another format, all are strings.
+        Once pyarrow has met a value that it cannot convert correctly, all columns are parsed as strings.
         """
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
-        """Parse a block into columns by column id, and return them with the row count. Raises DoubtError."""
+        """Parse a block into columns by column id, and return them with the row count. Raises FallbackError."""
         data, inner_ends = self._checked(data)
         parse = csv.ParseOptions(
             delimiter=self._form.delimiter,
@@ -129,7 +129,7 @@ class TextReader:
     def _checked(self, data: bytes) -> tuple[bytes, bool]:
         """Normalize line ends to LF, and also return whether any are inside quotes.
 
-        Raises DoubtError if pyarrow would split or skip lines or fields differently from PostgreSQL.
+        Raises FallbackError if pyarrow would split or skip lines or fields differently from PostgreSQL.
         """
         quote = self._form.quote.encode()
         inner_ends = self._form.csv and quote in data and _quotes_hold_line_ends(data, quote, self._form.delimiter)
@@ -198,7 +198,7 @@ class TextReader:
         return None
 
     def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
-        """Convert each value with the type's input function and assignment coercion. Raises DoubtError."""
+        """Convert each value with the type's input function and assignment coercion. Raises FallbackError."""
         oid = column.type_oid
         read: Callable[[str], Any]
         if oid in self._enums:
@@ -209,7 +209,7 @@ class TextReader:
 
     @staticmethod
     def _stored(column: TableColumn, fields: list[Any], read: Callable[[Any], Any]) -> Any:
-        """Parse fields with `read`, and return the values in stored form. Raises DoubtError."""
+        """Parse fields with `read`, and return the values in stored form. Raises FallbackError."""
         oid = column.type_oid
         width = fixed(oid)
         encode: Callable[[Any], Any] | None
@@ -247,7 +247,7 @@ def _escaped(data: bytes, characters: bytes) -> bool:
 
 
 def _unescaped(text: pa.Array) -> pa.Array:
-    """Decode the escapes in texts. Raises DoubtError."""
+    """Decode the escapes in texts. Raises FallbackError."""
     if text.type != pa.string():
         return text
     escaped = pc.match_substring(text, "\\").fill_null(False)
@@ -267,7 +267,7 @@ def _holds_hexadecimals(data: bytes) -> bool:
 
 
 def _quotes_hold_line_ends(data: bytes, quote: bytes, delimiter: str) -> bool:
-    """Whether any line ends are inside quotes. Raises DoubtError unless quotes enclose only whole fields."""
+    """Whether any line ends are inside quotes. Raises FallbackError unless quotes enclose only whole fields."""
     whole = np.frombuffer(b"\n" + data + b"\n", np.uint8)
     quotes = np.flatnonzero(whole == quote[0])
     if len(quotes) % 2:

@@ -67,7 +67,7 @@ class TupleReader(TextReader):
         return self._frames(data).end == len(data)
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
-        """Parse a block into columns by column id, and return them with the row count. Raises DoubtError."""
+        """Parse a block into columns by column id, and return them with the row count. Raises FallbackError."""
         count, _, offsets = self._frames(data)
         whole = np.frombuffer(data + bytes(MARGIN), np.uint8)
         places = np.frombuffer(offsets, "<i4").reshape(count, len(self._columns))
@@ -98,7 +98,7 @@ class TupleReader(TextReader):
         return values.astype(width_of(oid))
 
     def _variable(self, column: TableColumn, values: pa.Array, nulls: Mask) -> Any:
-        """Convert binary values to their stored form. Raises DoubtError."""
+        """Convert binary values to their stored form. Raises FallbackError."""
         oid = column.type_oid
         if oid == oids.BYTEA:
             return values
@@ -123,7 +123,7 @@ def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
 
 
 def _texts(values: pa.Array) -> pa.Array:
-    """Cast bytes to texts. Raises DoubtError unless they are valid UTF-8 without NUL characters."""
+    """Cast bytes to texts. Raises FallbackError unless they are valid UTF-8 without NUL characters."""
     if pc.any(pc.match_substring(values, b"\0")).as_py():
         raise FallbackError
     try:

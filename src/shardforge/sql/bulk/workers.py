@@ -145,7 +145,7 @@ class InPlace:
         return not self._stopped
 
     def stop(self) -> None:
-        """Close the job. A thread cannot be interrupted, so a call in progress closes it when it returns."""
+        """Close the job. A thread cannot be interrupted, so if a call is in progress, the job is closed after it."""
         self._stopped = True
         if self._calling.acquire(blocking=False):
             try:
@@ -333,9 +333,9 @@ class Workers:
 
     @property
     def _most(self) -> int:
-        """The maximum number of workers.
+        """The maximum number of workers, given the free memory and the cores.
 
-        It is at least one, because a row-by-row load would need more memory than that.
+        It is at least one, because a row-by-row load would need more memory than one worker does.
         """
         _, cores, each = self._launcher
         return min(max((self.memory + self._budget.free) // each, 1), 2 * cores) if each else 2 * cores

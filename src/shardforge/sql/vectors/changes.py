@@ -1,6 +1,9 @@
 """Tracks the keys of a table's rows that commits have changed: those not yet indexed, and those indexed recently.
 
-The keys arrive as *hints*, which are (commit timestamp, row key) pairs collected by watches at the shard leaders.
+The keys arrive as *hints*, which are (commit timestamp, row key) pairs collected by watches at the shard leaders. To
+*pull* is to fetch them. A key is *unread* until the vector index's task has read its row. A query calls `differing` to
+learn which rows it must read itself, because the index may not match its snapshot there.
+
 Unlike a change feed, this keeps no row versions and waits for no commit, because it need not report values or their
 order.
 """
@@ -46,7 +49,7 @@ class ChangedKeys:
         self._pending: list[bytes] | None = None
         """The keys that were being committed at the last pull, possibly at or before its timestamp.
 
-        None if too many.
+        None if there were too many to list.
         """
         self._unread: dict[bytes, Timestamp] = {}
         self._recent: deque[tuple[Timestamp, dict[bytes, Timestamp]]] = deque()

@@ -1,5 +1,8 @@
 """Maps each vector in an index's graph to its row key.
 
+Each vector has a *slot*, its number in the graph. A new vector is *linked* into the graph later, and only linked
+vectors are saved to the index's file.
+
 A vector cannot be removed from a graph. When a row's vector changes or the row is deleted, its slot is marked *dead*:
 searches still traverse it, but do not return it. A digest of each vector shows whether a reread row's vector has
 changed.
@@ -47,7 +50,7 @@ class Entries:
         self.digests = array("Q")
         self.slots: KeyTable[int] = KeyTable()
         self.odd: KeyTable[None] = KeyTable()
-        """Rows whose vectors have different dimensions or are too long. Every search proposes them."""
+        """Rows whose vectors have other dimensions than the graph, or are too long. Every search returns them."""
         self.saved = 0
         """The number of slots at the last attempt to write the index's file."""
         self.outdated: list[bytes] = Pile()

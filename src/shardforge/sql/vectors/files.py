@@ -1,6 +1,6 @@
 """Persists the linked entries of a vector index, so that a restart need not rebuild the graph.
 
-The main file contains:
+An entry is *linked* once its vector has been inserted into the HNSW graph. The main file contains:
 
     the graph, in Faiss's format | blocks of row keys and digests | the offset of those blocks | a checksum
 

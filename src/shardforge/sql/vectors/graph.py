@@ -21,7 +21,7 @@ SMALL_NUMBERS: Final = 2_000_000
 TAIL_ROWS: Final = 256
 """This many of the newest vectors stay in the tail, where a search cannot miss them."""
 BLOCK_NUMBERS: Final = 2_000_000
-"""The tail grows by blocks of this size."""
+"""The number of vector components in each of the blocks that hold the tail."""
 _LINKED_NUMBERS: Final = 12_000
 """The components linked in one step with the default options, which blocks searches for about 10 ms."""
 COMPARED: Final = 30

@@ -1,5 +1,8 @@
 """Implements one vector index: the task that builds it and keeps it in sync with its table, and the search.
 
+The *entries* hold each row's vector in a numbered slot, which becomes *dead* when the row changes. New vectors wait in
+a *tail* until they are linked into the HNSW graph. A *bookmark* identifies the table state that the saved file has.
+
 The task repeatedly runs the first of these steps that is due:
 
     scan    Compare all rows with the entries, at startup and after missed changes. Queries bypass the index.
@@ -59,7 +62,10 @@ BOOKMARK_SECONDS = 30.0
 BACKOFF: Final = Backoff(1.0, 300.0)
 """The initial and maximum backoff after a failure."""
 DIFFERING_MIN: Final = 1000
-"""A query reads up to this many rows that differ from the index by key, or a quarter of the table if larger."""
+"""A query reads the rows that differ from the index by key, up to this many or a quarter of the table if more.
+
+With more differing rows, it bypasses the index.
+"""
 
 log = logging.getLogger("shardforge.vectors")
 

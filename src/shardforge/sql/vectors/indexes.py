@@ -91,7 +91,7 @@ class VectorIndexes:
     def _kept(self, definition: Definition) -> VectorIndex | None:
         """Return the index with this definition, and start building it if necessary.
 
-        None if it is not in the catalog.
+        Return None if the catalog has no such index.
         """
         if definition not in self._indexes and definition in self._defined:
             self._indexes[definition] = VectorIndex(self._around, *self._defined[definition])
