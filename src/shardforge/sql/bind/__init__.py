@@ -5,6 +5,9 @@ The binder reads one catalog snapshot and the function registry. It executes not
 literals. It refuses unsupported constructs with 0A000, so every bound statement can be run.
 
 PURE, and so is every module of the package.
+
+Stored text is SQL that the catalog holds, such as a view's query or a CHECK expression. Its definition records the
+objects that its names resolved to at creation, so that it keeps its meaning when it is bound again (`definitions`).
 """
 
 from __future__ import annotations

@@ -18,13 +18,13 @@ from shardforge.sql.types.registry import type_by_oid
 _LOWER_OPERAND: Final = {"tidlt": 0, "tidle": 0, "tidgt": 1, "tidge": 1}
 _CHOICES: Final = ("min", "max", "tidlarger", "tidsmaller", "bttidcmp")
 _EQUALITIES: Final = (1292, 1265)
-"""tideq and tidne."""
+"""The pg_proc oids of tideq and tidne."""
 
 
 def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
     """Switch the statement's scans to dated ctids if it modifies data and orders ctids.
 
-    A statement that paginates by `ctid > $1` keeps the plain numeric order, because its bound has no timestamp.
+    A statement that paginates by `ctid > $1` keeps the plain numeric order, because the value of `$1` has no timestamp.
     """
     nodes = list(walk.nodes(statement))
     if not any(isinstance(node, tree.Change) for node in nodes):

@@ -37,10 +37,11 @@ class Definition:
     """The name bindings of one text. This base class stores none, so every name is resolved by the search path."""
 
     has_bindings = False
-    """Whether lookups are recorded or recalled."""
+    """Whether lookups are recorded (a new definition) or recalled (a stored one)."""
     is_fixed = False
     """Whether lookups are recalled from stored bindings."""
     routine = ""
+    """The routine's name when its body was first bound. Empty if the text is not a routine body."""
     is_expression = False
     """Whether the text is an expression of a table, a domain or a parameter."""
     is_spelled = False
@@ -59,7 +60,10 @@ class Definition:
         return self._names.get((sort, tuple(written), types, details)) if self.is_fixed else None
 
     def namesakes(self, sort: Sort, written: Sequence[str]) -> list[Binding]:
-        """The stored bindings of a name for any argument types, since ALTER TABLE may have changed the types."""
+        """The stored bindings of a name for all argument types.
+
+        Used when ALTER TABLE has changed an argument's type.
+        """
         names = self._names.values() if self.is_fixed else ()
         return [name for name in names if (name.sort, name.written) == (sort, tuple(written))]
 
@@ -71,7 +75,10 @@ class Definition:
         """Record the result of a lookup, if the definition is new."""
 
     def record_object(self, binding: Binding, *, is_part: bool) -> None:
-        """Record a reg* constant's object. As in PostgreSQL, one inside an array or row creates no dependency."""
+        """Record the object that a reg* constant names.
+
+        `is_part` means that the constant is inside an array or row. As in PostgreSQL, it then creates no dependency.
+        """
 
     def record_use(self, row: int, column: int) -> None:
         """Record that the text references a column, if the definition is new."""
@@ -238,7 +245,10 @@ def parsed_expression(text: str, definition: Definition) -> Node:
 
 
 def assigned(value: Node, type_oid: int, typmod: int = -1, collation: str = "") -> Node:
-    """Wrap a marked tree in an assignment cast that is not printed. A literal is parsed by the tree's definition."""
+    """Wrap a marked tree in an assignment cast that is not printed.
+
+    The cast gets the tree's definition, so a literal under it is parsed with the tree's bindings.
+    """
     cast = {"arg": value, "type": type_oid, "typmod": typmod, "collation": collation}
     return {"AssignedExpr": {**cast, MARK: definition_of(*value.values())}}
 
@@ -276,10 +286,13 @@ def relation_of(catalog: CatalogSnapshot, node: Node, path: Sequence[str]) -> An
 
 
 def relations_read(query: View | Rule) -> Collection[int]:
-    """The relations that a stored text reads or modifies. Its dependencies also include those in its constants."""
+    """The oids of the relations that a stored text reads or modifies.
+
+    Unlike `depends_on`, this omits relations that are only named by its constants.
+    """
     return query.depends_on if query.bindings is None else query.bindings.oids(Sort.RELATION)
 
 
 def is_unbound(error: QueryError) -> bool:
-    """Whether an error means that a stored text no longer binds. DDL in an earlier release can have caused that."""
+    """Whether an error means that a stored text no longer binds, as can happen after DDL in an earlier release."""
     return error.sqlstate.startswith(("42", "0A", "22", "3F"))

@@ -2,6 +2,9 @@
 
 Each module of the package registers handlers for its node types. The modules call each other through `bind`, so they
 need not import each other.
+
+A node from stored text is marked with its definition, which holds the objects that its names resolved to at creation.
+`bind` switches to that definition while it binds the node.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 
 type Effects = int
-"""A set of the following bits."""
+"""A bit set of the effects below. The low byte holds the changes made, and the next byte the changes observed."""
 
 WRITES: Final = 1
 """Writes or locks rows or large objects."""
@@ -44,7 +44,7 @@ _SEES_FORMATS: Final = SETTING << _SEES
 _SEES_SEQUENCES: Final = SEQUENCE << _SEES
 
 COUNTED: Final = 1 << 16
-"""Must be called for exactly the rows that reach it. This applies even without a change, since the call can fail."""
+"""Must be called for exactly the rows that reach it, even if it changes nothing, since the call can fail."""
 SNAPSHOT: Final = 1 << 17
 """Reads tables as of the start of its statement, so that statement's writes must be hidden from it."""
 
@@ -91,7 +91,10 @@ _BUILT_IN: Final[dict[Effects, str]] = {
     COUNTED | _LARGE_OBJECT: "lo_creat lo_create lo_from_bytea lo_open lo_put lo_tell lo_tell64 lo_unlink",
     UNKNOWN & ~IRREVERSIBLE: "query_to_xml query_to_xml_and_xmlschema query_to_xmlschema ts_rewrite ts_stat",
 }  # fmt: skip
-"""The volatile functions of PostgreSQL, by their effects. Those that run a query have the effects of its calls."""
+"""The volatile functions of PostgreSQL, grouped by their effects.
+
+A function that runs a query is given the effects of any call that the query might make.
+"""
 _BY_NAME: Final = {name: effects for effects, names in _BUILT_IN.items() for name in names.split()}
 
 
@@ -158,7 +161,10 @@ def sees(value: Any, changes: Effects) -> bool:
 
 
 def conflict(stages: Iterable[Iterable[Any]]) -> bool:
-    """Whether nodes in two different stages change the same state, so that their call order is observable."""
+    """Whether nodes in two different stages change the same state, so that their call order is observable.
+
+    Each of `stages` is a group of nodes. Nodes within one group are not compared with each other.
+    """
     earlier, drawn_earlier = 0, set[int | None]()
     for stage in stages:
         changes, drawn = 0, set[int | None]()

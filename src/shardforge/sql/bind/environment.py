@@ -1,4 +1,8 @@
-"""The environment in which a statement is bound: the catalog, the session's settings and the parameters' types."""
+"""The environment in which a statement is bound: the catalog, the session's settings and the parameters' types.
+
+The caller fills in a `BindEnvironment`, and the binder also reports through it, for example the inferred parameter
+types and the required privileges. Stored text is SQL from the catalog, such as a view's query or a CHECK expression.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +70,10 @@ class Variables(Protocol):
         ...
 
     def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
-        """The current domain of a record's field, or 0. With `checked`, only a domain that the value has passed."""
+        """The current domain of a record's field, or 0.
+
+        With `checked`, a domain is returned only if the value has passed its constraints.
+        """
         ...
 
     def relation(self, name: str) -> tuple[int, int] | None:
@@ -104,10 +111,10 @@ class BindEnvironment:
     """
     text: str = ""
     kept_literals: set[int] | None = None
-    """Set when the parameters are literals extracted from the text.
+    """Not None if the parameters are literals that were extracted from the text so that statements can share a plan.
 
-    The binder adds the zero-based indexes of those that must be put back, because their type's input function alone
-    does not determine their meaning.
+    The binder adds the zero-based index of each literal that must stay in the text, because its type's input function
+    alone does not determine its meaning.
     """
     cell_readers: list[tuple[CellReader, Cells] | None] | None = None
     """Set when each long VALUES list is passed as one parameter.
@@ -117,7 +124,7 @@ class BindEnvironment:
     keep_conversions: bool = False
     """Whether casts of constants are preserved instead of folded, for text that is displayed to users."""
     postgresql_version: int = 0
-    """The version that the database reports, for stored text that is bound without a catalog and then evaluated."""
+    """The reported PostgreSQL version to assume when stored text is bound without a catalog and then evaluated."""
     meanings: Resolutions | None = None
     """The binder records the meaning of each node here, unless this is None."""
     grouping_keys: set[int] | None = None
@@ -126,10 +133,10 @@ class BindEnvironment:
     """Set while the body of a routine is bound."""
     needs: RequiredPrivileges = field(default_factory=RequiredPrivileges)
     secured: list[int] = field(default_factory=list)
-    """The tables whose policies are being bound."""
+    """The oids of the tables whose row security policies are being bound, used to detect recursion."""
     last_column: int = 0
     last_cte: int = 0
-    """The last ids already in use, for when the result will be embedded in another statement."""
+    """The highest column id and CTE number already in use, if the result will be embedded in another statement."""
 
     def for_definition(self, meanings: Resolutions | None = None) -> BindEnvironment:
         """A copy for binding a view, rule, policy or routine body only to resolve its names.

@@ -1,4 +1,8 @@
-"""Resolves the functions and operators of extensions: by the search path, or by oid in stored text."""
+"""Resolves the functions and operators of extensions: by the search path, or by oid in stored text.
+
+Built-in objects are grouped by source: core PostgreSQL, or one of the extensions that ship with ShardForge. Stored text
+(SQL kept in the catalog) can refer to such an object by a generated name that contains its oid.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,6 @@ def stored_type_name(name: Sequence[str]) -> int:
 
 
 def stored_name(name: Sequence[str]) -> int:
-    """The oid of the post-15 function or extension object that stored text names by oid; 0 for any other name."""
+    """The oid in a generated name of an extension's object or of a function newer than PostgreSQL 15; else 0."""
     found = _STORED.fullmatch(name[-1]) if len(name) == 2 and name[0] == "pg_catalog" else None
     return 0 if found is None else int(found[1])

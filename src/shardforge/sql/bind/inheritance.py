@@ -103,7 +103,10 @@ def _others(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[int, Table
 
 
 def whole_table(catalog: CatalogSnapshot, table: Table) -> Table:
-    """Extend a parent table with its descendants' columns and a final `OWNER_COLUMN`, for use as a DML target."""
+    """Extend a parent table with its descendants' columns, for use as a DML target.
+
+    The last column, `OWNER_COLUMN`, holds the oid of the table that stores the row.
+    """
     added = [
         Column(number, f"({child.id}.{column.id})", column.type_oid, hidden=True)
         for number, child, column in _others(catalog, table)

@@ -1,7 +1,8 @@
 """Gives the columns of tables, views and composite types the names that a stored definition has for them.
 
-A column added after the definition was created gets an empty name. It matches neither a name nor `*`, but it is part of
-a whole-row reference.
+A stored definition, such as a view or a rule, keeps the column names and positions that it saw at creation, even if
+columns are later renamed or dropped. A column added later gets an empty name. It then matches neither a name nor `*`,
+but it is part of a whole-row reference.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def source_names(select: Node, below: RowType) -> tuple[str, list[str]]:
 
 
 def source_row(select: Node, below: RowType, row: NamespaceEntry) -> NamespaceEntry:
-    """A row of `below` as the query of a view or policy sees it. The user needs no privilege to read it."""
+    """Rename a row of the relation `below` as the query of a view or policy sees it. Reading it needs no privilege."""
     alias, names = source_names(select, below)
     columns = [
         RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)

@@ -35,7 +35,7 @@ class Resolutions:
     stars: dict[int, list[Referent]] = field(default_factory=dict)
     """The columns that the `*` of a ColumnRef expands to."""
     qualified: dict[int, list[list[str]]] = field(default_factory=dict)
-    """The qualified names, where available, for an unqualified name or a `*` in a new definition."""
+    """For each column that a ColumnRef or `*` refers to, an unambiguous name. Set only when a definition is created."""
     fields: dict[int, list[str]] = field(default_factory=dict)
     """The fields that the `*` of an A_Indirection expands to."""
     relations: dict[int, Any] = field(default_factory=dict)
@@ -45,9 +45,9 @@ class Resolutions:
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)
     """The function of each FuncCall, unless it is a cast or selects a field."""
     listed: dict[int, list[bool]] = field(default_factory=dict)
-    """For each member of an IN list, whether it was put into the array."""
+    """For each member of an IN list, whether the binder put it into the array of the equivalent `= ANY (array)`."""
     replacements: dict[int, Node] = field(default_factory=dict)
-    """The expression node that was bound instead of a node."""
+    """The equivalent parse node that was bound instead of a node (`dispatch.bind_instead`)."""
     items: dict[int, RangeItem] = field(default_factory=dict)
     """The item of each node in FROM."""
     shapes: dict[ColumnId, Fields] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Caches the `PartitionMap` of each partitioned table, which all plans share.
+"""Caches the `PartitionMap` of each partitioned table, which routes rows to partitions. All plans share it.
 
 Invariant: a commit that changes the partition bounds under a table also changes that table's `partitions` or
 `partitioning`. A plan that depends on the table's descriptor therefore need not depend on the partitions that it does
@@ -16,10 +16,7 @@ from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 MAPS_MAX: Final = 4096
-"""Maximum number of cached maps per database.
-
-The oldest is evicted first, which also removes those of dropped tables.
-"""
+"""Maximum number of cached maps per database. The oldest is evicted first, so maps of dropped tables age out."""
 
 type Kept = Mapping[int, frozenset[int]]
 """The partitions that survive pruning: for each partitioned table above them, its surviving direct children."""
@@ -28,7 +25,10 @@ type Kept = Mapping[int, frozenset[int]]
 class _Known(NamedTuple):
     table: Table
     overlay: int
-    """Version of the uncommitted snapshot that the map was built from, where the invariant might not hold yet; or 0."""
+    """The version of the snapshot that the map was built from, if that had uncommitted DDL; otherwise 0.
+
+    The module's invariant might not hold before the commit, so such a map is valid only for that version.
+    """
     map: PartitionMap
 
     def is_of(self, table: Table, overlay: int) -> bool:

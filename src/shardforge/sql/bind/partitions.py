@@ -95,7 +95,10 @@ class _Part(NamedTuple):
 def partitions_read(
     catalog: CatalogSnapshot, scan: Scan, kept: Kept | None, new_column: Callable[[], ColumnId]
 ) -> Relation:
-    """Expand a `spread` scan of a partitioned table into scans of all partitions, or of the `kept` ones."""
+    """Expand a scan of a partitioned table (`Scan.spread`) into scans of its partitions.
+
+    `kept` holds the partitions that survived pruning, or is None to read all of them.
+    """
     leaves = list(_leaves(catalog, scan.table, kept))
     if not leaves:
         return replace(scan, spread=0)
@@ -139,7 +142,7 @@ class _Union:
         return self._joined([self._scan(part) for part in parts], self._columns)
 
     def of_chosen(self, part: _Part) -> Relation:
-        """Scan the only partition that a statement needs as an ordinary table, so that the fast paths apply."""
+        """Scan the only partition that survived pruning as an ordinary table, so that the fast paths apply."""
         if any(attnum > 0 and attnum not in part.attnums for _, attnum in self._used):
             return self.of([part])
         pairs = tuple((column, part.attnums[attnum] if attnum > 0 else attnum) for column, attnum in self._used)

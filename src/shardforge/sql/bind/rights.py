@@ -47,7 +47,7 @@ class RequiredPrivileges:
     _others: dict[Need, None] = field(default_factory=dict)
 
     def relation(self, oid: int, right: str) -> None:
-        """Require a privilege on a relation, or on those of its columns that are recorded separately."""
+        """Require a privilege on a relation. If `column` records columns for it, a privilege on those is enough."""
         if not self._off:
             self._relations.setdefault((self.role, oid, right), set())
 

@@ -3,6 +3,9 @@
 A function hides those with the same argument types in later schemas. pg_catalog comes first unless the path lists it.
 Functions added in PostgreSQL 16 to 18 are considered only if no other function matches the call.
 
+A call in a stored definition, such as a view, does not follow the search path. It reuses the function that was recorded
+when the definition was created. Built-in functions are grouped by source: core PostgreSQL, or an extension.
+
 Source: PostgreSQL 15, src/backend/catalog/namespace.c (FuncnameGetCandidates).
 """
 
@@ -107,12 +110,13 @@ def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     path = list(scope.shared.env.search_path)
     if len(name) > 1:
         return [real_schema_name(name[-2], path)]
-    path = [entry for entry in path if not entry.startswith(TEMPORARY_PREFIX)]  # else they could shadow other objects
+    # Skip temporary schemas, whose objects could shadow others.
+    path = [entry for entry in path if not entry.startswith(TEMPORARY_PREFIX)]
     return path if "pg_catalog" in path else ["pg_catalog", *path]
 
 
 def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidate | Ambiguous | Missing:
-    """The function that text in the old storage format names by oid."""
+    """Resolve a call from the old storage format, which names its function by oid."""
     catalog, row = scope.shared.catalog, proc_row(scope.shared, oid)
     found = None if row is None else candidate(row, len(actual), (), expand=False)
     if found is None:
@@ -151,7 +155,7 @@ def record_call(
     *,
     expand: bool,
 ) -> None:
-    """Record the privilege that a call requires, and record its function in a new definition."""
+    """Record the privilege that a call requires. If a definition is being created, also record the chosen function."""
     if found.row.oid >= FIRST_USER_OID or found.row.oid in pgdata.EXTENSION_OIDS:
         shared.env.needs.routine(found.row.oid)
     shared.definition.record(Binding(Sort.FUNCTION, tuple(name), actual, _details(names, expand), found.row.oid))

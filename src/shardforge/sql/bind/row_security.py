@@ -4,6 +4,9 @@ Rows that are read must pass the USING expressions of the command's policies, be
 conditions. New rows are checked before they are stored. A view reads as its owner, so the owner's policies apply. The
 check fails closed: only an environment with `defines` set can bind such a table without a known user.
 
+Commands are identified by letters: 'r' SELECT, 'a' INSERT, 'w' UPDATE and 'd' DELETE. `defines` means that a
+definition, such as a view, is being bound only to resolve its names, and that the result will not run.
+
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_row_security_policies).
 """
 
@@ -131,7 +134,7 @@ def _bound(scope: Scope, table: Table, row: NamespaceEntry, query: View | None) 
 
 @contextmanager
 def _once(scope: Scope, table: Table) -> Iterator[None]:
-    """Raises: 42P17 if a policy reads its own table and would be applied recursively."""
+    """Mark a table's policies as being bound. Raises: 42P17 if a policy reads its own table, and so would recurse."""
     under_way = scope.shared.env.secured
     if table.id in under_way:
         raise QueryError(f'infinite recursion detected in policy for relation "{table.name}"', "42P17")

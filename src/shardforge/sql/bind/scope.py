@@ -4,6 +4,10 @@ A `Scope` is one query level. Its namespace holds the FROM items bound so far, a
 column gets its id on first use, so a relation that is built afterwards returns only the used columns. An outer
 reference is recorded in every scope that it crosses (`outer`).
 
+`Shared` holds the state of the whole statement. Its `meet_` methods note the collations that occur, so that the later
+collation pass can be skipped if they cannot matter. Stored text is SQL from the catalog, such as a view's query, and
+its definition records the objects that its names resolved to at creation (`definitions`).
+
 Source: PostgreSQL 15, src/backend/parser/parse_relation.c (ParseNamespaceItem).
 """
 
@@ -46,7 +50,7 @@ Node = dict[str, Any]
 Fields = tuple[tuple[str, int, int], ...]
 """The shape of a row value: (name, type, typmod) of each field."""
 FIRST_ROW_TYPE: Final = RECORD_OIDS.start
-"""Built-in types have lower oids, so one comparison shows that a value has no fields with collations."""
+"""The lowest oid of a row type. Built-in types are below it, so one comparison rules out fields with collations."""
 
 
 class Shared:
@@ -73,34 +77,43 @@ class Shared:
         self.input_collation = "" if env.variables is None else env.variables.collation or ""
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
-        """Whether collations might matter: the statement has COLLATE, a language collation, or two that could
-        conflict.
+        """Whether the collation pass must run.
+
+        It must if the statement has COLLATE, a language collation, or two collations that could conflict.
         """
         self.has_view_domains = False
         """Whether a view has a domain column. Only the view's query shows whether its values have been checked."""
         self.classifies = False
-        """Whether the statement calls a function whose character classes depend on the collation, or a user-defined
-        function after a collation was seen.
+        """Whether a call might classify characters by a collation.
+
+        That is a built-in function whose character classes depend on the collation, or a user-defined function that was
+        bound after a collation was seen.
         """
         self._collation = ""
         """The collation seen most recently."""
         self._row_types: frozenset[int] = frozenset()
         """The row types whose fields have been scanned for collations."""
         self.lost_fields: dict[tuple[object, int, int], str] = {}
-        """Fields of stored row literals that no longer parse as their column's type, by (definition, row
-        type, offset).
+        """The text of each field of a stored row literal that no longer parses as its column's type.
+
+        The key is (definition, row type, field offset). Selecting such a field raises the parse error.
         """
         self.base_casts: dict[int, Expression] = {}
         """Values that were cast to their own type, by id(). Such a cast creates no node, but drops the domain."""
         self.ungrouped: dict[ColumnId, Expression] = {}
-        """The select list of each grouped query before grouping rewrote it, so that `base_casts` still matches."""
+        """The expression of each output column of a grouped query, from before grouping rewrote it.
+
+        `base_casts` is keyed by id(), so it matches only these original expressions.
+        """
         self.listed_domains: dict[ColumnId, int] = {}
-        """Domains from column definition lists, and of subquery columns that a user-defined operator might compare."""
+        """The domains of columns declared in a column definition list, and of subquery columns that a user-defined
+        operator might compare.
+        """
         self.names_ctid = False
         self.silent = 0
-        """Nesting depth of stored text.
+        """The nesting depth of stored text.
 
-        While it is above 0, errors have no positions, since the client lacks the text.
+        Above 0, errors have no positions, because the client did not send that text.
         """
         self.definition = BY_PATH
         """The definition of the node that is being bound."""
@@ -112,7 +125,7 @@ class Shared:
 
     @property
     def variables(self) -> Variables | None:
-        """The variables of the routine, unless the node belongs to a view or a rule that its statement uses."""
+        """The variables of the routine being bound. None inside a view or rule that the routine's statement uses."""
         definition = self.definition
         is_foreign = self.silent or (definition.has_bindings and not (definition.routine or definition.is_expression))
         return None if is_foreign else self.env.variables
@@ -127,9 +140,10 @@ class Shared:
             self.definition = before
 
     def recorded_row(self, value: Expression) -> RowType | None:
-        """The row type of `value`, if the definition tracks its fields by number.
+        """The row type of `value`, if the definition records that type's fields by number; otherwise None.
 
-        A table expression does not track its own table's whole row, because it refers to those columns by name.
+        An expression stored in a table, such as a CHECK, refers to that table's columns by name, so its own table's
+        whole row gives None.
         """
         is_own = self.definition.is_expression and isinstance(value, RowExpr) and value.whole
         catalog: CatalogSnapshot | None = self.catalog  # stored text can be bound without a catalog
@@ -281,7 +295,9 @@ class RangeColumn:
     """The (relation, attnum) whose privilege is checked on a read, if it differs from this column."""
     collation: str = ""
     origin: tuple[int, Column] | None = None
-    """The oid of the table, view or composite type in which a definition tracks it, and the current column."""
+    """For a column that a definition tracks: the oid of its table, view or composite type, and its current
+    descriptor.
+    """
     is_aliased: bool = False
 
     def record_use(self, definition: Definition) -> None:
@@ -310,7 +326,10 @@ class NamespaceEntry:
     row_type: int = 0
     """Overrides the type of the whole row, when the entry presents its item as a view."""
     present: Expression | None = None
-    """Tests whether the row exists, for rows that RETURNING can reference although they might be absent."""
+    """A condition that is true if the row exists.
+
+    Set for a row that RETURNING can reference but that might be absent.
+    """
 
 
 @dataclass(slots=True, eq=False)
@@ -415,7 +434,7 @@ class Scope:
         return {column for window in self.windows for column, _ in window.calls}
 
     def leave(self, home: Scope, column: ColumnId) -> None:
-        """Record a reference from this scope to a column of the enclosing scope `home`."""
+        """Record an outer reference to a column of `home`, in this scope and in each scope between the two."""
         scope = self
         while scope is not home:
             scope.outer[column] = None
@@ -455,7 +474,7 @@ class Scope:
         return Case(((row.present, value),), None, value.type, value.typmod)
 
     def use(self, column: RangeColumn, home: Scope, location: int | None) -> Expression:
-        """An expression for a column found in the namespace of `home`."""
+        """Mark a column from the namespace of `home` as used, require SELECT on it, and return an expression for it."""
         right = column.right
         while column.source is not None:
             column = column.source

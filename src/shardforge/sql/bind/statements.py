@@ -1,4 +1,8 @@
-"""The binder's entry points. They dispatch on the statement kind and run the steps common to all kinds."""
+"""The binder's entry points. They dispatch on the statement kind and run the steps common to all kinds.
+
+After a statement is bound, `bind_statement` checks that every parameter has a type, applies collations (`ordered`), and
+makes ctids sort by write time where that is needed (`with_dated_ctids`).
+"""
 
 from __future__ import annotations
 

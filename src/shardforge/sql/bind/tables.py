@@ -1,4 +1,9 @@
-"""Binds a table's stored expressions: defaults, generated columns, checks, index keys and index predicates."""
+"""Binds a table's stored expressions: defaults, generated columns, checks, index keys and index predicates.
+
+The catalog stores these as SQL text. They are bound over a supplied row: one that is not scanned, such as the new row
+of an INSERT, and whose column ids the caller allocates (`new_row`). DML binding uses `bind_parts`, and DDL and index
+builds use the functions at the end of the file.
+"""
 
 from __future__ import annotations
 
@@ -44,10 +49,7 @@ from shardforge.sql.types import oids
 
 NEXTVAL: Final = 1574
 XMAX: Final = -4
-"""The attnum of `xmax`.
-
-It is nonzero for a row that ON CONFLICT updated, which distinguishes it from an inserted row.
-"""
+"""The attnum of `xmax`. Its value is nonzero in a row that ON CONFLICT updated, and zero in an inserted row."""
 
 
 SYSTEM_COLUMNS: Final = {
@@ -204,9 +206,10 @@ def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple
 
 
 def with_identities(catalog: CatalogSnapshot, table: Table) -> Table:
-    """A partition with its ancestors' identity columns, if the database reports PostgreSQL 17 or later.
+    """A copy of a partition with its ancestors' identity columns, if the database reports PostgreSQL 17 or later.
 
-    Programs written for earlier versions can insert any value into these columns of a partition.
+    Otherwise the table is returned unchanged, because programs written for earlier versions can insert any value into
+    these columns of a partition.
     """
     if table.bound is None or catalog.database.postgresql_version < 17:
         return table
@@ -321,8 +324,8 @@ def bind_table_expression(
 ) -> Expression:
     """Bind stored text or a parse node over a table's columns. The result's ColumnRef ids are attnums.
 
-    `clause` determines which constructs are allowed. Set `as_text` if the result will be stored as text and bound again
-    on use, at which point it takes the columns' collations.
+    `clause` determines which constructs are allowed. Set `as_text` if the result will be stored as text. Collations are
+    then checked but not applied, because they are applied when the text is bound again.
     """
     shared = Shared(env)
     ids = {column.id: ColumnId(column.id) for column in table.columns}

@@ -89,13 +89,16 @@ _WITHOUT_NODES = re.compile(
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
 ENDS = _LEAVES | {type(None), tree.ColumnRef, tree.OutputColumn}
-"""The most common value types in a tree. They are not constants and have no children, so walks skip the call."""
+"""The most common value types in a tree that have no children. Walks test for these to avoid a recursive call."""
 _KEPT_MAX = 256
-"""Maximum number of descendants that a relation caches. Without it, memory would be quadratic in the tree's depth."""
+"""Maximum number of descendants that a node caches. Without a limit, memory would be quadratic in the tree's depth."""
 _WITHOUT_FACTS = _LEAVES | {tree.Const, tree.Param}
 _NO_FACTS: tuple[frozenset[ColumnId], bool] = (frozenset(), False)
 _ASKED_MAX = 16
-"""Longest list whose items' cached facts are read one by one. A longer list is walked, which has yield points."""
+"""Maximum length of a list for which `references` uses each item's cached result.
+
+A longer list is walked as a whole, because a walk has yield points.
+"""
 
 
 def references(value: Any) -> set[ColumnId]:

@@ -1,4 +1,9 @@
-"""Updates the target column and constraint names of a stored INSERT, UPDATE or MERGE to their current names."""
+"""Updates the target column and constraint names of a stored INSERT, UPDATE or MERGE to their current names.
+
+A rule or routine body is stored with the names that it was written with, and a column or constraint may have been
+renamed since. Its definition maps each written name to the object, which has the current name. `bind_change` applies
+this before it binds the statement.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ _CLAUSES: Final = (
     "ResTarget",
     "IndexElem",
 )
-"""The keys on the paths from a statement node to those names."""
+"""The parse tree keys that lead from a statement node to its target column and constraint names."""
 
 
 def with_current_names(catalog: CatalogSnapshot, path: Sequence[str], node: Node) -> Node:

@@ -44,7 +44,7 @@ def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str])
             aliases.setdefault(found.id, []).append((alias, found))
     targets = []
     for (alias, found), *others in aliases.values():
-        if not others:  # else the cursor is positioned on several rows of the table
+        if not others:  # a table that occurs twice has no single current row
             for name in _key(found):
                 fields = [{"String": {"sval": alias}}, {"String": {"sval": name}}]
                 value = {"ColumnRef": {"fields": fields}}

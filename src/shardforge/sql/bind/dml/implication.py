@@ -109,7 +109,7 @@ def _bound(condition: Expression) -> _Bound | None:
 
 
 def _narrower(given: _Bound, wanted: _Bound) -> bool:
-    """Whether all values within one bound are within the other."""
+    """Whether every value that satisfies the comparison `given` also satisfies `wanted`."""
     types = {given.constant.type, wanted.constant.type}
     if given.sign == wanted.sign and given.constant == wanted.constant:
         return True

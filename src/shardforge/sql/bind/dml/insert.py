@@ -181,7 +181,7 @@ def _whole_columns(
     scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     """Assemble columns that are assigned in parts, as in `a[1], a[2]`, starting from NULL."""
-    kept = {part.name for part in parts}  # the others take their defaults
+    kept = {part.name for part in parts}  # the other listed columns take their defaults
     values: dict[int, Expression] = {}
     for item, part, column in zip((e for e in entries if e["ResTarget"]["name"] in kept), parts, given, strict=True):
         entry = item["ResTarget"]
@@ -237,7 +237,10 @@ def _check_width(
 
 
 def _written(scope: Scope, table: Table, targets: list[Column]) -> list[Column]:
-    """Record the target columns in a new definition. Without a column list, it depends on their positions."""
+    """Record the target columns as dependencies if a definition is being created, and return them.
+
+    An INSERT without a column list never names them, but still depends on their positions.
+    """
     for column in targets:
         scope.shared.definition.record_use(table.id, column.id)
     return targets

@@ -3,6 +3,9 @@
 Each DML node reads the joined rows that match its clause. It has its own RETURNING, in which `merge_action()` is
 therefore a constant.
 
+The WITH query is materialized. Each of its rows has an extra column, `which`, with the position of the first WHEN
+clause that matches the row.
+
 Source: PostgreSQL 18, src/backend/parser/parse_merge.c (transformMergeStmt).
 """
 
@@ -222,7 +225,7 @@ def _check(scope: Scope, clauses: list[Node]) -> None:
 
 
 def _check_names(scope: Scope, target: NamespaceEntry, source: list[NamespaceEntry]) -> None:
-    """Raises: 42712."""
+    """Raises: 42712 if the source has a relation with the target's name."""
     if any(entry.relation and entry.alias == target.alias for entry in source):
         raise scope.shared.error(
             f'name "{target.alias}" specified more than once',
@@ -267,7 +270,7 @@ def _is(which: ColumnId, place: int) -> Expression:
 
 def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
     """Evaluate the source of an INSERT action, a single VALUES row, once for each of `rows`."""
-    if isinstance(source, Project):  # it assembles the columns that are assigned in parts
+    if isinstance(source, Project):  # the Project assembles columns that are assigned in parts
         return replace(source, input=_for_each(scope, source.input, rows))
     if not isinstance(source, Values):
         raise scope.shared.error("set-returning functions are not allowed in the VALUES of MERGE", "0A000")

@@ -1,6 +1,8 @@
 """Finds the assigned values that already have their column's domain, and so can be NULL despite its constraints.
 
-See `expressions/domain_nulls.py`.
+An outer join can produce NULL in any domain, and PostgreSQL stores such a NULL without checking it again. This pass
+runs after a DML statement is bound, and records where that applies as null paths: the field offsets that lead to each
+exempt part of a value (`expressions/domain_nulls.py`).
 """
 
 from __future__ import annotations

@@ -60,7 +60,10 @@ def _not_rewritten(scope: Scope, rules: list[Rule]) -> QueryError:
 
 
 def optional_row(scope: Scope, row: NamespaceEntry, present: Expression = NEVER) -> NamespaceEntry:
-    """A row whose columns are NULL unless it is `present`."""
+    """A copy of a row whose columns are NULL unless the condition `present` is true.
+
+    By default they are always NULL.
+    """
     made = replace(row, present=present)
     with scope.shared.env.needs.none():  # only columns that the statement names require privileges
         values = [

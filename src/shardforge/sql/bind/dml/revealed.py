@@ -35,7 +35,10 @@ def revealed(row: NamespaceEntry) -> NamespaceEntry:
 
 
 def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
-    """The FROM item of a marked RangeVar, and its two namespace entries."""
+    """Bind a RangeVar that has `reveals`.
+
+    Returns its FROM item, and the entries of the view's row and the `BELOW` row.
+    """
     relation = lookup_relation(scope, node)
     views: list[View] = []
     alias = node.get("alias", {}).get("aliasname", node["relname"])

@@ -85,7 +85,10 @@ def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression
 
 
 def _joined(source: RangeItem, conditions: list[ViewCondition]) -> Relation:
-    """Join the target, the leftmost item, with FROM or USING. Those stay outside its security barriers."""
+    """Join the target, which is the leftmost item, with the FROM or USING items.
+
+    The views' conditions and security barriers apply to the target alone.
+    """
     if isinstance(source, JoinItem):
         return source.finish(_joined(source.left, conditions), source.right.build())
     return shown_rows(source.build(), conditions)

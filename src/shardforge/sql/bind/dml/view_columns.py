@@ -154,10 +154,10 @@ def changed_relations(catalog: CatalogSnapshot, named: Table | View, event: str)
 
 
 def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: str, *, replica: bool) -> Ruled | None:
-    """The first rules still to be applied, searching from the RangeVar `node` down through its views.
+    """Find the first relation with rules still to be applied, from the target `named` down through its views.
 
-    The node's `ruled` lists the oids of relations whose rules were already applied. With `unruled`, as in COPY, no
-    rules apply.
+    Returns None if there is no such relation. `node` is the target's RangeVar. Its key `ruled` lists the oids of
+    relations whose rules were already applied. If it has the key `unruled`, as in COPY, no rules apply.
     """
     views: list[View] = []
     for relation in () if "unruled" in node else changed_relations(catalog, named, event):
@@ -232,7 +232,10 @@ def names_below(views: Sequence[View], bottom: Table | View, names: Sequence[str
 
 
 def with_domain_defaults(catalog: CatalogSnapshot, view: View) -> View:
-    """Give a view's plain columns the defaults of their domains. As in PostgreSQL, these override the table's."""
+    """Give each view column that is a simple column reference the default of its domain, if it has none of its own.
+
+    As in PostgreSQL, that default overrides the table's.
+    """
     given = {c.id: domain_default(c.domain, catalog) for c in view.columns if c.domain and c.default is None}
     if not any(given.values()):
         return view

@@ -73,8 +73,9 @@ class ChangeTarget:
         return zip(self.views, (self.triggered or self.table, *self.views), strict=False)
 
     def note(self, scope: Scope, attnums: Iterable[int], right: str) -> None:
-        """Require a privilege on table columns: the user needs it on the outermost view, and each view's owner on the
-        relation below that view.
+        """Require a privilege on the table columns `attnums`, at each level of views.
+
+        The user needs it on the outermost view, and each view's owner needs it on the relation below that view.
         """
         changed, needs = set(attnums), scope.shared.env.needs
         levels: list[tuple[Table | View, Table]] = [(self.table, self.table)]
@@ -137,7 +138,7 @@ class ChangeTarget:
             row, condition = _through(scope, view, below, row)
             if condition is not None:
                 found.append(ViewCondition(condition, barrier=False))
-            if found and view.has_option("security_barrier"):  # without a WHERE, it still guards the views below
+            if found and view.has_option("security_barrier"):  # a barrier without WHERE still protects the views below
                 found[-1] = found[-1]._replace(barrier=True)
         return found
 
@@ -201,7 +202,10 @@ def through_views(relation: Table | View, views: Sequence[View], alias: str) -> 
 
 
 def _renamed(view: View, below: Table | View, named: Table) -> Table:
-    """The table with the view's columns. Plain columns keep the table's ids, and the others get `NOT_STORED`."""
+    """`named` with the view's columns.
+
+    Those that are columns of the table keep their ids, the others get `NOT_STORED`.
+    """
     known, plain = {column.name: column for column in shown_columns(named)}, sources(view, below)
     columns = []
     for column in view.columns:

@@ -3,6 +3,9 @@
 An aggregate is computed by the query level that its arguments belong to. The call is stored in that level's `Scope`,
 and the enclosing expression gets a reference to its result column.
 
+A user-defined aggregate is bound in two steps. The aggregation only collects the arguments of all rows (`collected`),
+and an ordinary call above it then runs the transition function over them (`folded`).
+
 Source: PostgreSQL 15, src/backend/parser/parse_agg.c (transformAggregateCall, check_agg_arguments).
 """
 
@@ -51,7 +54,10 @@ def collected(made: AggregateCall) -> AggregateCall:
 
 
 def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], rows: Expression, result: int) -> Call:
-    """Evaluate a user-defined aggregate over its collected input. It can block, so it runs after the aggregation."""
+    """Build the call that evaluates a user-defined aggregate over its collected `rows`.
+
+    The aggregate's functions can block, so this call runs after the aggregation.
+    """
     row = found.row
     types = Const(tuple(arg.type for arg in args), oids.INTERNAL)
     effects = scope.shared.effects_of(row.oid)

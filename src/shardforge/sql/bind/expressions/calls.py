@@ -110,7 +110,10 @@ def find_function(
 
 
 def _gives_way(found: FunctionCandidate | Ambiguous | Missing) -> bool:
-    """Whether another interpretation of the call takes precedence, because PostgreSQL 15 has no such function."""
+    """Whether a field selection or a range constructor takes precedence over `found`.
+
+    It does if no single function matches, or if the match is newer than PostgreSQL 15.
+    """
     return not isinstance(found, FunctionCandidate) or is_newer(found.row.oid)
 
 
@@ -189,7 +192,7 @@ def _cast_by_call(scope: Scope, target: int, written: str, arguments: Arguments,
 
 
 def _is_temporary(scope: Scope, type_oid: int) -> bool:
-    """Whether a type is temporary. A session could use such a type to shadow a function in trusted code."""
+    """Whether a type is temporary. `name(arg)` must not cast to such a type, or it could shadow a trusted function."""
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     if catalog is None or (found := catalog.type_by_id(type_oid)) is None:
         return False

@@ -3,6 +3,8 @@
 Untyped literals are parsed here by the target type's input function. A parameter takes the first type that it is
 coerced to.
 
+A definition records what the names in stored SQL, such as a view or CHECK, resolved to at creation (`definitions`).
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_type, coerce_type_typmod, coerce_record_to_complex).
 """
 
@@ -65,10 +67,10 @@ from shardforge.sql.types.registry import (
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 UNTYPED = (Const, Param, Collated)
-"""The expression types that can take their type from the context."""
+"""The node classes that can take their type from the context."""
 
 CASTING_TO_TEXT = {1285: 1283, 1290: 1289, 2003: 1258, 2004: 1258}
-"""The polymorphic quote_literal, quote_nullable, textanycat and anytextcat, each with the function that it calls."""
+"""Maps the polymorphic quote_literal, quote_nullable, textanycat and anytextcat to the text functions they call."""
 
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
@@ -407,7 +409,10 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
 
 
 def with_own_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
-    """Apply user-defined text casts to the arguments of a function whose internal cast to text ignores them."""
+    """Apply user-defined casts to text to the arguments of a function in `CASTING_TO_TEXT`.
+
+    Such a function converts its arguments to text internally, and would ignore those casts.
+    """
     if function not in CASTING_TO_TEXT:
         return args
     return [(arg.type != oids.TEXT and _by_own_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
@@ -567,5 +572,5 @@ def named_field(shared: Shared, row: Expression, offset: int, type_oid: int, typ
     if found is not None:
         shared.definition.record_use(found.id, fields_of(found)[offset].id)
         if (lost := shared.lost_fields.get((shared.definition, row.type, offset))) is not None:
-            read_literal(shared, lost, type_oid, typmod, None)  # raises, since NULL would be a wrong result
+            read_literal(shared, lost, type_oid, typmod, None)  # raises the field's parse error; NULL would be wrong
     return field_of(shared, row, offset, type_oid, typmod)

@@ -2,6 +2,10 @@
 
 The binder initially assumes that strings sort bytewise. If the database or any string in the statement has another
 collation, `ordered` then rewrites the whole tree. Later stages compare the keys, and are unaware of collations.
+
+An order identifies how strings are compared, and "" means bytewise. A sort key is a value whose native order matches
+that of its string under the collation. The rewrite has two steps: `Derivation` finds the collation of each expression,
+and `_Ordering` wraps the operands of comparisons and sorts in keys, and switches to the functions that compare keys.
 """
 
 from __future__ import annotations
@@ -97,9 +101,9 @@ def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple
 
 
 def _defaults(shared: Shared, table: Table | None) -> tuple[str | None, Letters]:
-    """The default sort order and character classes.
+    """The default sort order and character classes: those of `table`, or else those of the database.
 
-    A table has its own, even before it has an index. A placeholder table has none, and uses the database's.
+    A table that has no storage and no index is only a placeholder, and uses the database's.
     """
     if table is not None and (table.storage_id or table.indexes):
         return table.text_order, table.letters
@@ -238,7 +242,10 @@ class _Ordering:
 
 
 def _with_ascii_path(node: Any) -> Change | None:
-    """The rewrite for a jsonpath evaluation, whose like_regex uses the default collation. Raises: 0A000."""
+    """The rewrite that makes a jsonpath's like_regex use ASCII character classes, or None. Raises: 0A000.
+
+    It is needed if the default collation has those classes, because like_regex always uses the default collation.
+    """
     match node:
         case JsonQuery() | JsonRows() | JsonColumn() if node.path is not None:
             return lambda made: replace(made, path=_ascii_path(made.path))

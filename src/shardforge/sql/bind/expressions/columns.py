@@ -336,7 +336,7 @@ def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tu
 
 
 def select_field(scope: Scope, base: Expression, name: str, location: int | None) -> Expression:
-    """(base).name"""
+    """Bind `(base).name` as a field selection, or else as the call `name(base)`."""
     stored = STORED_FIELD.fullmatch(name)
     shape = known_fields(scope.shared, base)
     if shape is not None:

@@ -1,7 +1,8 @@
 """Parses an untyped literal as a value of the type that its context requires.
 
-A stored definition records the value of each literal whose meaning could change later: enum labels, object names, and
-dates and times.
+Some literals could change their meaning later: enum labels, object names, and dates and times. When SQL is stored in
+the catalog, as for a view or a default, its definition records the value of each such literal. Binding the stored text
+again uses the recorded value instead of parsing the literal.
 """
 
 from __future__ import annotations
@@ -144,7 +145,10 @@ def _field(shared: Shared, text: str | None, column: Column) -> Expression:
 
 
 def by_column[T](shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:
-    """Pair each current column with its value, given values in the text's original order. A newer column gets None."""
+    """Pair each current column of `row` with its value. `values` is in the column order that the text was written for.
+
+    A column that was added later gets None.
+    """
     pairs = zip(shared.definition.columns(row), values, strict=False)
     given = {column.id: value for (_, column), value in pairs if column is not None}
     return [(column, given.get(column.id)) for column in fields_of(row)]

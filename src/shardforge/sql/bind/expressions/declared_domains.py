@@ -2,6 +2,8 @@
 
 Bound expressions carry only the base type, so the domain is derived afterwards from the value's origin.
 
+A domain is identified by its oid, and 0 means none. The oid is even, and the next oid is the domain's array type.
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (select_common_type, enforce_generic_type_consistency).
 """
 
@@ -37,7 +39,10 @@ _ARRAYS: Final = (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY)
 
 
 def heeding_domain(scope: Scope, call: Call) -> Expression:
-    """Pass the first argument's domain to a call that needs it. Skipped for text that is stored and rebound later."""
+    """Pass the first argument's domain to a function that needs it, such as pg_typeof.
+
+    Other calls are returned unchanged, as are calls in text that will be stored and bound again.
+    """
     if call.name not in _ASKING or call.proc >= FIRST_USER_OID:
         return call
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
@@ -109,7 +114,8 @@ class Domains:
     def __init__(self, scope: Scope, *, checked: bool = False) -> None:
         """With `checked`, a value has a domain only if it has passed the domain's constraints.
 
-        A client's parameter, a column of a column definition list, and an OUT parameter might not have.
+        A client's parameter, a column of a column definition list, and an OUT parameter can have a domain without
+        having been checked.
         """
         self._scope, self._shared, self._checked = scope, scope.shared, checked
         self._parameters = {} if checked else scope.shared.env.parameter_domains
@@ -122,7 +128,7 @@ class Domains:
         """Record the origin of each column in a tree."""
         for node in nodes:
             if isinstance(node, tree.Scan | tree.VirtualScan) and node.table is not None:
-                shift = isinstance(node, tree.VirtualScan)  # it counts its columns from 0
+                shift = isinstance(node, tree.VirtualScan)  # a VirtualScan numbers its columns from 0
                 declared = {column.id - shift: column.domain for column in node.table.columns}
                 self._known.update((column, declared.get(attnum, 0)) for column, attnum in node.columns)
                 self._stored.update(column for column, _ in node.columns)
@@ -171,9 +177,10 @@ class Domains:
         return 0
 
     def null_paths(self, value: Any, type_oid: int, domain: int, passed: tuple[ColumnId, ...] = ()) -> NullPaths:
-        """The parts of an expression or column that already have the target's domains.
+        """The parts of an expression or column that already have the target's domains, so that a NULL there is exempt.
 
-        `passed` lists the columns visited so far, because a recursive query refers to itself.
+        The target has the type `type_oid` and the domain `domain`. `passed` lists the columns visited so far, because a
+        recursive query refers to itself.
         """
         if domain and self.of(value) == domain:
             return EVERYWHERE
@@ -215,7 +222,8 @@ class Domains:
     def _of_field(self, row: Expression, offset: int) -> int:
         catalog = self._shared.catalog
         if is_row_type(row.type) and (row_type := catalog.row_type(row.type)):
-            is_unchecked = isinstance(row_type, View) and not isinstance(row, tree.Param)  # an assignment checks
+            # A variable was checked when it was assigned.
+            is_unchecked = isinstance(row_type, View) and not isinstance(row, tree.Param)
             return 0 if self._checked and is_unchecked else fields_of(row_type)[offset].domain
         if isinstance(row, tree.Param) and self._shared.variables is not None:
             return self._shared.variables.field_domain(row.index, offset, catalog, checked=self._checked)

@@ -2,6 +2,10 @@
 
 A row has no collation, but each of its fields has one. Field collations propagate with the row in the same way.
 
+`collation.ordered` creates a `Derivation` for a bound tree, and asks it for the order of each comparison. An order
+identifies how strings are compared, and "" means bytewise. An index records the order that it was built with, which can
+come from an older version of the collation library. Comparisons of its column then use that recorded order.
+
 Source: PostgreSQL 15, src/backend/parser/parse_collate.c.
 """
 
@@ -83,7 +87,10 @@ class Derivation:
     def __init__(
         self, nodes: Iterable[Any], shared: Shared, default: str | None, letters: Letters, *, stored: bool = False
     ) -> None:
-        """`default` is like `Table.text_order`. `stored` is set for a table expression, on which stored rows depend."""
+        """`default` is the default order, as in `Table.text_order`.
+
+        `stored` is set for an expression of a table, such as an index key, whose results are stored.
+        """
         self.default = default
         self.letters = letters
         self.stored = stored
@@ -98,7 +105,7 @@ class Derivation:
         """Columns that represent part of an expression, such as an aggregate. A COLLATE inside them stays explicit."""
         self._row_types: dict[int, _Collation] = {}
         self._older: dict[tuple[ColumnId, str], str] = {}
-        """Maps (column, nondeterministic order) to the order recorded by its index, if that used an older library."""
+        """Maps (column, nondeterministic order) to the variant that its index was built with under an older library."""
         self._spread: list[tree.Scan] = []
         """Scans whose partitions are not in `_older` yet. They are loaded only for a nondeterministic comparison."""
         self._nodes = list(nodes)
@@ -178,7 +185,9 @@ class Derivation:
         return len(found.names) > 1 and any(map(self._order_of, found.names))
 
     def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
-        """The order as recorded by an index built with an older library, if the strings come from its column."""
+        """Return `order`, or its older variant if the strings come from a column whose index was built with that
+        variant.
+        """
         if self._spread and order and not is_deterministic(order):
             self._note_partitions()
         if not self._older:
@@ -337,7 +346,10 @@ class Derivation:
         return self._domains.collation_of(value)
 
     def _of_routine(self, call: tree.Call) -> _Collation:
-        """The collation of a user-defined function's result. OUT parameters get the arguments' only if polymorphic."""
+        """The collation of a user-defined function's result.
+
+        An OUT parameter gets the collation of the arguments only if it is polymorphic.
+        """
         shared, given = self._shared, _merged(map(self._of, call.args))
         routine = shared.routine(call.proc)
         if routine is None:

@@ -1,5 +1,7 @@
 """Binds conversions to domains. A domain value is a value of the base type, checked against the constraints.
 
+A domain's oid is even, and the next oid is its array type. The same holds for composite types.
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_to_domain), utils/cache/typcache.c
 (load_domaintype_info). As there, a base domain's constraints are checked first.
 """
@@ -35,7 +37,7 @@ from shardforge.sql.types.registry import type_by_oid
 
 
 def over_value(condition: Expression, collation: str = "") -> Expression:
-    """Convert a condition over `value_table` into one over a placeholder for the value."""
+    """Rewrite a domain's CHECK so that VALUE, which was bound as a column of `value_table`, becomes a `Placeholder`."""
 
     def change(part: Any) -> Expression | None:
         if not isinstance(part, ColumnRef):

@@ -3,6 +3,10 @@
 A form is a group of cells in one column that have the same kind of literal and the same cast. The cell values become a
 single constant, or a single parameter if other lists share the plan. Anything invalid or unusual returns None. The rows
 are then parsed and bound one by one, which reports errors and their positions as PostgreSQL does.
+
+`_Binding` binds one example of each form to an expression over a placeholder, and coerces it to its column's type.
+`CellReader` then parses the cells' literals. The result is a scan of `ListedRows`, which applies each cell's form to
+its value at run time.
 """
 
 from __future__ import annotations
@@ -99,7 +103,7 @@ def _reader(type_oid: int, typmod: int, settings: TypeSettings) -> Callable[[str
 
 
 def ordinary(scope: Scope, lists: list[Node]) -> list[Node]:
-    """The VALUES lists as ordinary parse nodes. A plan built from these cannot be reused for other rows."""
+    """Expand a long VALUES list to ordinary parse nodes. A plan built from these cannot be reused for other rows."""
     if NAME not in lists[0]:
         return lists
     if scope.shared.env.cell_readers is not None:
@@ -299,7 +303,9 @@ def _input(step: _Step) -> tuple[int, int] | None:
 
 
 def _needs_its_row(node: Any) -> bool:
-    """Whether a part of a cell cannot be computed ahead of the statement's other work."""
+    """Whether a node in a cell's expression prevents the cell from being computed ahead of the statement's
+    other work.
+    """
     if isinstance(node, Call):
         return node.retset or (node.volatile == "v" and node.proc >= FIRST_USER_OID)
     return isinstance(node, (Subquery, ColumnRef, Collated))

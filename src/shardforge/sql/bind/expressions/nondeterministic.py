@@ -2,6 +2,9 @@
 
 Wherever equality matters, strings are replaced by their sort keys, including inside arrays and rows. Substring and
 pattern searches are rejected as in PostgreSQL 15, except for LIKE. Nodes that need no equality need no collation.
+
+The collation pass (`collation.ordered`) calls `change_of` for each node. An order identifies how strings are compared,
+and "" means bytewise.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ _REFUSED: Final = {
     **dict.fromkeys(("texticlike", "texticnlike", "nameiclike", "nameicnlike"), "ILIKE"),
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with", *_SPLITS), "substring searches"),
 }
-"""The operations that PostgreSQL also rejects, by the prosrc of their functions."""
+"""The operations that are rejected here as in PostgreSQL, by the prosrc of their functions."""
 _REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
 
 type Equality = Callable[[Iterable[Expression]], Order]

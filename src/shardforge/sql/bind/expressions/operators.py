@@ -83,10 +83,11 @@ def _resolve(
         return resolve_among(name, own, left, right, STORED)
     among, own = sources(shared, names), own_operators(scope, names)
     built_in = resolve_operator(name, left, right, among)
-    # The old storage format writes a user-defined operator as a function call, unless SQL only implies the operator.
+    # The old storage format writes a user-defined operator as a function call, so an operator in such text is built in.
+    # The exception is one that a construct only implies, like the = of NULLIF.
     if not own or (shared.definition.is_spelled and not is_implied and built_in is not MISSING):
         return built_in
-    if shared.is_stored:  # it was resolved ignoring schema order, and keeps that meaning
+    if shared.is_stored:  # stored text was resolved ignoring schema order, and must keep that meaning
         in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
         return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
     visible: dict[tuple[int, ...], OperatorCandidate] = {}
@@ -157,7 +158,7 @@ def make_operator(
 
 
 def _transaction(operand: Expression) -> Expression:
-    """Convert a bigint constant that is compared with an xid. ShardForge's transaction ids are always bigints."""
+    """Convert a bigint constant to xid for a comparison with an xid, since ShardForge's transaction ids are bigints."""
     if isinstance(operand, Const) and operand.type == oids.INT8:
         return Const(xid_of(operand.value), oids.XID)
     return operand

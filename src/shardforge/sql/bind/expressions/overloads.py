@@ -143,7 +143,11 @@ def _chosen(
     actual: tuple[int, ...],
     casts: Collection[tuple[int, int]],
 ) -> _Overload | None:
-    """PostgreSQL's choice among overloads given in search path order; None if it would raise an error."""
+    """PostgreSQL's choice among overloads given in search path order; None if it would raise an error.
+
+    `exact` lists the argument types that count as an exact match, `actual` has the arguments' base types, and `casts`
+    has the (source, target) of each user-defined implicit cast.
+    """
     visible: dict[tuple[int, ...], _Overload] = {}
     bases: dict[int, int] = {}
     for one in overloads:

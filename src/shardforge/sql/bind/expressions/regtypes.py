@@ -142,9 +142,9 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
 
 
 def _newer_functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
-    """The functions of this name from PostgreSQL 16 to 18 that pg_proc lists.
+    """The functions of this name that were added in PostgreSQL 16 to 18, and exist in the database's reported version.
 
-    Applications use `to_regproc` to decide whether to define their own, so the result follows the reported version.
+    The version matters because applications use `to_regproc` to decide whether to define their own.
     """
     catalog: Any = shared.catalog  # stored text can be bound without a catalog
     rows = pgdata.newer_procs_named(parts[-1]) if parts[-2:-1] in ([], ["pg_catalog"]) else ()

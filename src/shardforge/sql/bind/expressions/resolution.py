@@ -108,7 +108,10 @@ def select_candidate[C: _HasTypes](
 def _by_category_of_unknowns[C: _HasTypes](
     unknown: list[int], candidates: list[C], category_of: Callable[[int], str]
 ) -> list[C]:
-    """Rule 10.3.4.e: unknowns take the category string if any candidate does, else the one that all agree on."""
+    """Filter candidates at the positions of untyped arguments, by step 4.e of section 10.3 of the manual.
+
+    Each position takes the string category if any candidate has it there, or else the category that all agree on.
+    """
     wanted: dict[int, tuple[str, bool]] = {}
     for i in unknown:
         slot, has_preferred, conflict = "", False, False
@@ -250,7 +253,8 @@ def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]
         if other is None or (other.spread and not candidate.spread):
             by_types[candidate.types] = candidate
         elif bool(other.spread) == bool(candidate.spread) and other.row.proargtypes != candidate.row.proargtypes:
-            # Functions with identical parameters are in different schemas, so there the first shadows the other.
+            # Twins have different parameter lists. Functions with identical lists are in different schemas, and the
+            # first simply shadows the other.
             by_types[candidate.types] = replace(other, has_twin=True)
     return list(by_types.values())
 
@@ -272,7 +276,7 @@ def resolve_function(
     expand: bool = True,
     sources: frozenset[str] = pgdata.CORE,
 ) -> FunctionCandidate | Ambiguous | Missing:
-    """The function for arguments of these types. A one-argument call may still mean a cast when it is missing."""
+    """The built-in function for arguments of these types. If it is MISSING, a one-argument call can still be a cast."""
     return choose(actual, function_candidates(name, len(actual), names, expand, sources))
 
 

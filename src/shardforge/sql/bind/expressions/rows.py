@@ -86,7 +86,10 @@ def note_shape(shared: Shared, column: ColumnId, expression: Expression) -> None
 
 
 def known_fields(shared: Shared, expression: Expression) -> Fields | None:
-    """Like `fields_of`, but with the definition's names. A field newer than the definition has an empty name."""
+    """Like `fields_of`, but in stored text each field has the name that it had when the text was created.
+
+    A field that was added later has an empty name.
+    """
     fields = fields_of(shared, expression)
     row = shared.recorded_row(expression) if fields else None
     if fields is None or row is None:

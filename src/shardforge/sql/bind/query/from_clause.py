@@ -247,7 +247,10 @@ def _require_populated(scope: Scope, table: Table) -> None:
 
 
 def require_unrestricted(scope: Scope, view: View) -> None:
-    """Raises: 55000 if the session restricts views, as pg_dump does in case a table is replaced by one."""
+    """Raises: 55000 if `restrict_nonsystem_relation_kind` forbids views.
+
+    pg_dump sets it, in case a table is replaced by a view during the dump.
+    """
     shared = scope.shared
     if shared.env.defines or shared.env.settings is SESSIONLESS:
         return

@@ -65,7 +65,10 @@ class RangeItem(ABC):
         """Whether the statement gave an explicit alias."""
         self.columns: Sequence[RangeColumn] = ()
         self.places: list[RangeColumn | None] | None = None
-        """The columns in the positions that they had when the definition was created (`known_columns`)."""
+        """The columns in the positions that they had when the stored query was created, with None for a dropped one.
+
+        Column alias lists apply to these positions (`known_columns`).
+        """
         self.relation_id = 0
         self.relation_name = alias
         self.row_type = 0

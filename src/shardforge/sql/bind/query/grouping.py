@@ -47,9 +47,10 @@ class Keys:
     def add(self, target: Target, *, listed: bool) -> int:
         """Add an expression as a key if needed, and return its offset. `listed` is set for a select list entry.
 
-        A constant key applies only to its own entry. Other expressions keep the constant, since a grouping set without
-        the key would turn it into NULL. The second of two equal entries also gets its own key, as other sets might use
-        it.
+        Equal expressions normally share a key. There are two exceptions, in which the key belongs to `target` alone.
+        One is a constant: a grouping set without the key turns the key into NULL, which must not affect the same
+        constant elsewhere. The other is the second of two equal select list entries, because other grouping sets might
+        use it.
         """
         if target.key is not None:
             return target.key

@@ -40,8 +40,8 @@ _RANKS = {"block": 0, "skip": 1, "error": 2}
 class Locks:
     """The row locks that a SELECT takes.
 
-    `wanted` maps each row key column to (table, strength, wait policy). `above` maps it to its id above the select
-    list.
+    `wanted` maps each row key column to (table, strength, wait policy). Rows are locked after the select list is
+    computed, so `above` maps each row key column to the output column that carries it there.
     """
 
     scope: Scope

@@ -22,9 +22,12 @@ from shardforge.sql.types import oids
 
 _METHODS: Final = ("bernoulli", "system")
 _DRAWN: Final = 3313
-"""bernoulli(internal). Its argument is the percentage to sample, or a row count that it only validates."""
+"""The oid of bernoulli(internal), reused as the sampling function.
+
+Its argument is the percentage to sample. For SYSTEM_ROWS it is the row count, which the function only validates.
+"""
 _DRAWN_AGAIN: Final = 3314
-"""system(internal), used for REPEATABLE. Its arguments are the percentage, the row's ctid and the seed."""
+"""The oid of system(internal), reused for REPEATABLE. Its arguments are the percentage, the ctid and the seed."""
 _RANDOM: Final = 1598
 
 

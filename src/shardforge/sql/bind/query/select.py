@@ -301,7 +301,8 @@ def finish(select: Select) -> Query:
         regrouping = _regroup(select)
         scope.has_srf = scope.has_srf and any(has_set(t.expression) for t in select.targets)
     relation: Relation = ONE_ROW if select.source is None else select.source.build()
-    if select.grouped and not (select.keys.expressions or scope.aggregates):  # its single group needs no input
+    # Without keys or aggregates, the single group needs no input rows.
+    if select.grouped and not (select.keys.expressions or scope.aggregates):
         relation = Filter(relation, Const(False, oids.BOOL))
     elif select.where is not None:
         relation = Filter(relation, select.where)
@@ -388,7 +389,10 @@ def _top(select: Select, relation: Relation) -> Query:
 
 
 def _sets_last(select: Select) -> bool:
-    """Whether to expand set-returning functions after DISTINCT ON: if there is an ORDER BY, and neither uses one."""
+    """Whether to expand set-returning functions after DISTINCT ON.
+
+    This requires an ORDER BY, and that no key of ORDER BY or DISTINCT ON returns a set.
+    """
     if not (select.distinct_on and select.sort and select.scope.has_srf):
         return False
     deciding = [*select.distinct_on, *(target for target, _ in select.sort)]

@@ -28,7 +28,10 @@ def _has(oid: int, operator: str) -> bool:
 
 
 def _fields_have(scope: Scope, oid: int, operator: str) -> bool:
-    """Whether all fields of a row type have an operator. Earlier releases stored definitions without this check."""
+    """Whether all fields of a row type have an operator.
+
+    Stored text always passes, because earlier releases stored definitions without this check.
+    """
     row_oid = element_of(oid) or oid
     row = scope.shared.catalog.row_type(row_oid) if is_row_type(row_oid) and not scope.shared.is_stored else None
     types = () if row is None else (field.type_oid for field in fields_of(row))

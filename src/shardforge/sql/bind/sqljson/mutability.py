@@ -75,7 +75,11 @@ class _ZoneSearch:
         self.needs_zone = False
 
     def zones(self, node: PathNode, current: frozenset[bool]) -> frozenset[bool]:
-        """The possible values of "has a time zone" for the node's dates and times. `current` is the set for `@`."""
+        """Search a path node, setting `needs_zone` if it might use the session's time zone.
+
+        Returns which dates and times the node can yield: True for those with a zone, and False for those without.
+        `current` is the same kind of set for `@`.
+        """
         yield_point()
         if node.kind == "@":
             return current

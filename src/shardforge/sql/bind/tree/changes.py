@@ -43,7 +43,7 @@ class ConflictClause:
     For example, `WHERE kind = $1` matches a partial index on `kind = 'a'` only if $1 is 'a'.
     """
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
-    """As for `Insert`, but for `assignments`."""
+    """Like `Insert.null_paths`, for the values of `assignments`."""
     visible: tuple[RowTest, ...] = ()
     """Tests that the existing row is visible to the statement, over `existing`."""
     met: tuple[RowTest, ...] = ()
@@ -86,11 +86,14 @@ class Insert:
     condition: Expression | None = None
     """COPY's WHERE condition, over `row`. Rows that fail it are skipped."""
     tests: tuple[RowTest, ...] = ()
-    """The tests of each new row, over `row`."""
+    """The row security tests of each new row, over `row`."""
     fills: bool = False
     """Whether it populates a table created from its query. An outer join can then store NULL in any domain."""
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
-    """By attnum, the parts of a new value that already have their domains (`expressions/domain_nulls.py`)."""
+    """By attnum, the parts of a new value that already have their domains, so that a NULL there is not rejected.
+
+    Each part is a path of field offsets (`expressions/domain_nulls.py`).
+    """
 
 
 @tree_node
@@ -116,13 +119,15 @@ class Update:
     check_options: tuple[RowTest, ...] = ()
     """WITH CHECK OPTION of the views that it writes through, over `row`."""
     tests: tuple[RowTest, ...] = ()
-    """The tests of each changed row, over `row`."""
+    """The row security tests of each changed row, over `row`."""
     met: tuple[RowTest, ...] = ()
-    """MERGE's tests of each row before the update, over `old`."""
+    """In a MERGE, the row security tests that each row must pass before it is updated, over `old`."""
     implied: frozenset[int] = frozenset()
-    """The columns of `assignments` that only a trigger sets."""
+    """The columns of `assignments` that the statement does not set, but a trigger folded into it
+    (`routines/stamps.py`).
+    """
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
-    """As for `Insert`."""
+    """Like `Insert.null_paths`, for the values of `assignments`."""
 
 
 @tree_node
@@ -141,7 +146,7 @@ class Delete:
     returning: tuple[OutputColumn, ...] | None = None
     returning_expressions: tuple[Expression, ...] = ()
     met: tuple[RowTest, ...] = ()
-    """MERGE's tests of each row, over `row`."""
+    """In a MERGE, the row security tests that each row must pass before it is deleted, over `row`."""
 
 
 @tree_node

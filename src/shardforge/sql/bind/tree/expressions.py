@@ -37,7 +37,10 @@ class Param:
     type: int
     typmod: int = -1
     expected: int = 0
-    """For a parameterized literal, the approximate LIMIT value or list length; 0 for any other parameter."""
+    """If the parameter replaces a literal so that a plan can be shared: the approximate LIMIT value or list length.
+
+    It is 0 for any other parameter.
+    """
 
 
 @tree_node
@@ -75,10 +78,10 @@ class Call(CachesFacts):
     collation: str = ""
     """The collation of strings in a user-defined function's body: that of the arguments, unless it is the default."""
     variant: int = field(default=0, compare=False)
-    """The function to run instead, for the reported PostgreSQL version.
+    """The function to run instead of `proc`, if its behaviour differs in the reported PostgreSQL version; otherwise 0.
 
-    It is excluded from equality, because an index expression is bound without a database and must still equal a
-    query's.
+    It is excluded from equality, because an index expression is bound without a database and must still equal the same
+    expression in a query.
     """
     effects: int | None = field(default=None, compare=False)
     """The effects of a user-defined function (`bind/effects.py`), or None if only its declaration is known."""
@@ -118,7 +121,7 @@ class ArrayCast(CachesFacts):
 
 @tree_node
 class Placeholder:
-    """The current element inside `ArrayCast.element` (and CASE test values)."""
+    """The value that the enclosing node supplies, such as the current element inside `ArrayCast.element`."""
 
     type: int
     typmod: int = -1

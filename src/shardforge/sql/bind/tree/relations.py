@@ -95,7 +95,10 @@ class Filter(CachesNodes):
 
 @tree_node
 class AllowedRows:
-    """A security barrier over the rows that row security or a barrier view allows. Functions above see no others."""
+    """A security barrier over the rows that row security or a barrier view allows.
+
+    Functions above it never see a row that the conditions below it reject.
+    """
 
     input: Relation
     number: int = 0
@@ -306,7 +309,10 @@ class OutputColumn:
     field_collations: tuple[str, ...] = ()
     """The collation of each field of a row. Empty if all fields have their type's collation."""
     domain: int = 0
-    """Set only if a definition or routine needs it, if collations matter, or if a view has domains."""
+    """The column's domain, or 0.
+
+    Computed only for a definition or routine, if collations matter, or if a view has domains.
+    """
     is_checked: bool = False
     """Whether its values have passed the domain's constraints, so that its NULLs are exempt from a recheck."""
 
