@@ -1,5 +1,8 @@
 """Evaluates user-defined aggregates by applying the transition function to each collected row in turn.
 
+The aggregation only collects the arguments of each group's rows, and `fold` then computes the result. For a window
+whose frame only grows (`GrowingFrame`), it resumes from the state that an earlier frame reached.
+
 Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_function, finalize_aggregate).
 """
 
@@ -50,7 +53,10 @@ def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
 
 
 def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequence[int], element: int) -> Call:
-    """Build a support function call. `declared` has the aggregate's types, and `element` is `anyelement`'s domain."""
+    """Build a call of a transition or final function with arguments of these `types`.
+
+    `declared` has the types that the aggregate declares for them, and `element` is the domain of `anyelement`, or 0.
+    """
     args = tuple(Param(place, oid) for place, oid in enumerate(types))
     pairs = zip(row.proargtypes, declared, strict=False)
     agrees = all(declared_domain(own, element) in (0, declared_domain(given, element)) for own, given in pairs)

@@ -1,5 +1,8 @@
 """Implements PL/pgSQL assignment to variables, row fields and array elements, and from query rows (INTO).
 
+A `Frame` holds the variables of one call, and a slot is a variable's index in it. A `domain` argument is the oid of the
+domain that a value already has, or 0. As in PostgreSQL, a NULL that already has the target's domain is not checked.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_assign_value, exec_move_row).
 """
 
@@ -50,9 +53,10 @@ def store(
 
 
 def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
-    """Check a value against the variable's domain. Raises: 23502, 23514.
+    """Check a value against the variable's domain, and return it. Raises: 23502, 23514.
 
-    NULL passes if it already has that `domain`. So does an array of the domain, which can contain such NULLs.
+    `domain` is the domain that the value already has. If it is the variable's, NULL passes unchecked. So does an array
+    of the domain, because it can contain such NULLs.
     """
     if domain == variable.domain and (value is None or domain % 2):
         return value

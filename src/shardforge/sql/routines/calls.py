@@ -3,6 +3,10 @@
 Each statement of a volatile function sees what is committed when it starts, and the calling statement then continues
 with its original snapshot. A stable or immutable function uses the calling statement's snapshot.
 
+A call looks up the routine, gets its compiled body from the node's cache (`Bodies`), and creates a `Frame` for its
+variables. It then runs the body in its language, with the routine's snapshot, role and settings. An SQL function that
+is one expression and reads and changes nothing, called a pure computation, is evaluated directly instead.
+
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, ExecuteDoStmt).
 """
 
@@ -66,7 +70,10 @@ MakeCursor = Callable[[str, Any, bool, Any], Any]
 
 
 class Bodies:
-    """A node's LRU cache of compiled bodies, keyed by use and scope."""
+    """A node's LRU cache of compiled bodies.
+
+    The key has the use (the call's types, or the trigger and its table), and the session's name resolution scope.
+    """
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[tuple[Any, ...], Compiled] = OrderedDict()
@@ -110,7 +117,10 @@ class Routines:
         """The frames of the running bodies, outermost first."""
         self.field_domains = FieldDomains(host)
         self.bound: RoutineIndex | None = None
-        """The routines that the running statement was bound to. It calls these regardless of concurrent commits."""
+        """The routine definitions that the running statement was bound to.
+
+        Its calls use these despite concurrent DDL.
+        """
         self.trigger_depth = 0
         """The current nesting depth of triggers."""
         self._portals = 0
@@ -199,7 +209,10 @@ class Routines:
         return wait_here(self._called(use, values)) if function is None else function(values)
 
     def _computing(self, use: CallSite) -> Computing | None:
-        """The fast path for an SQL function that is a pure computation. Auditing requires the general path."""
+        """A function that evaluates the call directly, if it is a pure computation in SQL; otherwise None.
+
+        It is always None while auditing is on, because only the general path logs calls.
+        """
         routine = self._routine(use.oid)
         if routine.language != "sql" or self._host.settings.audit is not None or _differs(routine):
             return None
@@ -209,9 +222,9 @@ class Routines:
         return partial(self._computed, body, body.expression, self._host.context().eval)
 
     def _computed(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
-        """Evaluate a body that is a pure computation.
+        """Evaluate a body that is a pure computation, without starting a statement.
 
-        It needs no statement, and a frame only for an error's context.
+        A frame is created only after an error, to supply the error's context.
         """
         try:
             if plan.needs and self._host.access is not None:  # a qualified name can require USAGE on its schema
@@ -354,7 +367,8 @@ class Routines:
         body = frame.body
         assert body.block is not None, "a body in PL/pgSQL is a block"
         frame.values[body.found] = False
-        if body.checked and (body.returns_set or body.outputs):  # their NULLs are checked on assignment
+        # NULLs in set elements and OUT parameters are checked earlier.
+        if body.checked and (body.returns_set or body.outputs):
             frame.result_domains = (body.checked[0].domain,)
         if body.returns_set:
             results = frame.results = HeldRows(self._host.account)
@@ -418,7 +432,9 @@ class Routines:
 
     @contextmanager
     def in_key_action(self, owner: int) -> Iterator[None]:
-        """A foreign key's action counts as a trigger, and runs as the owner of the table that it changes."""
+        """Run the block as a foreign key's action: count it as a trigger, and act as the `owner` of the
+        changed table.
+        """
         self.trigger_depth += 1
         try:
             with self._host.settings.acting_as(self._host.catalog.role_by_id(owner)):

@@ -1,5 +1,8 @@
 """Compiles a routine's definition into a runnable body.
 
+Compiling assigns a slot in the call's frame to each parameter and variable, resolves their types, and parses the source
+into a `Compiled`. The embedded SQL stays as text, and is bound when it is first reached (`fragments`).
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (do_compile), src/backend/executor/functions.c.
 """
 

@@ -1,6 +1,7 @@
 """Implements OPEN, FETCH, MOVE and CLOSE in PL/pgSQL. Cursors belong to the session, so a caller can keep using them.
 
-A cursor returns the rows as of its opening. They are all read at that time, unless reading them has side effects.
+A cursor returns the rows as of its opening. OPEN reads all of them at once, unless the query has side effects, in which
+case they are produced as they are fetched. A bound cursor is one that was declared with its query.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_open, exec_stmt_fetch).
 """

@@ -3,6 +3,9 @@
 Functions are volatile by default, yet many are pure computations. Such a function should not force its statement to run
 row by row. The body is parsed but not bound, so a call is assumed to reach every function of that name in any schema.
 
+Each body is reduced to a cached `_Outline`: the effects of its own statements, and the names that it calls.
+`effects_of` combines the outlines of all routines that are reachable from the called one.
+
 Invariant: the summary is conservative. Anything that cannot be determined from the text has every effect.
 """
 
@@ -80,7 +83,10 @@ class _Outline:
                 self.selected.update(part["String"]["sval"] for part in inner[key == "fields" :] if "String" in part)
 
     def add_type(self, name: Node) -> int:
-        """Record a type, and return its oid if built in. Any other might be a domain whose checks call any function."""
+        """Record the use of a type. Returns its oid if it is built in, and otherwise 0.
+
+        A type that is not built in might be a domain whose checks call any function, so it adds those effects.
+        """
         oid = _built_in_types().get(name["names"][-1]["String"]["sval"], 0)
         if not oid:
             self.own |= _BEHIND_A_RELATION
@@ -113,7 +119,7 @@ def effects_of(routine: Routine, routines: RoutineIndex) -> Effects:
     while waiting:
         yield_point()
         caller, is_fresh = waiting.pop()
-        is_fresh |= caller.volatility == "v"  # it takes new snapshots, which its callees also use
+        is_fresh |= caller.volatility == "v"  # a volatile caller takes new snapshots, which its callees also use
         own, callees = _direct(caller, routines)
         found |= own | READS if is_fresh and own & SNAPSHOT else own
         for callee in callees:
@@ -151,11 +157,12 @@ def _direct(routine: Routine, routines: RoutineIndex) -> tuple[Effects, list[Rou
         numbered += (routine.aggregate.transition, routine.aggregate.final)
     else:
         outline = _outline(routine.language, routine.source, tuple(one.name for one in routine.parameters))
-        if routine.volatility == "v":  # otherwise it is read-only, and uses its caller's snapshot
+        if routine.volatility == "v":  # a non-volatile function is read-only, and uses its caller's snapshot
             found = COUNTED | outline.own
             if routine.result_domain or any(one.domain for one in routine.parameters):
                 found |= _BEHIND_A_RELATION
-            callees += [one for one in routines.called() if one.id >= FIRST_USER_OID]  # by operators and casts
+            # Operators and casts can call these.
+            callees += [one for one in routines.called() if one.id >= FIRST_USER_OID]
         elif outline.own:
             found = SNAPSHOT
         texts = sorted(expressions_of(routine))

@@ -48,7 +48,7 @@ _PLAIN_SELECT = BARE_SELECT | {"targetList"}
 ANY_TYPE = (0, -1)
 """The target type that leaves an expression's own type unchanged."""
 ONLY_COUNTED: Final = -2
-"""A row limit which means that all rows are produced, but only counted."""
+"""A value of the row limit `most`: produce all rows, but only count them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -66,6 +66,7 @@ class Value:
     """The collation of its domain."""
     domain: int = 0
     origins: dict[int, Sequence[Any]] = field(default_factory=dict)
+    """With `shapes`, what the plan assumes about record variables (`VariableResolver`)."""
 
 
 @dataclass(slots=True, eq=False)
@@ -91,10 +92,17 @@ class Rows:
 
     columns: tuple[OutputColumn, ...]
     rows: Sequence[Any]
-    """Can be `HeldRows`, so the caller must call `let_go`, unless it requested only a query's first rows."""
+    """The rows. They can be `HeldRows`, which hold resources, so the caller must close them with `let_go`.
+
+    That is unnecessary if the caller requested only a query's first rows.
+    """
     count: int
     later: AsyncIterator[list[Any]] | None = None
-    """Replaces `rows` if they were requested AS_FETCHED and fetching has side effects. It must be closed."""
+    """Batches that are produced on demand, used instead of `rows` if the limit was AS_FETCHED and the query has
+    effects.
+
+    The caller must close the iterator.
+    """
     tag: str = ""
     """The command tag of a statement that returns no rows."""
 
@@ -212,7 +220,10 @@ def domain_of(fragment: Fragment) -> int:
 
 
 async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = ANY_TYPE) -> tuple[Any, int]:
-    """Evaluate an expression to (value, type). The value has type `target`, unless it required a query."""
+    """Evaluate an expression, and return (value, type).
+
+    The value is cast to `target`, a (type, typmod), unless the expression had to run as a query.
+    """
     plan = fragment.plan
     if plan is None or not frame.host.holds(plan.dependencies) or (plan.shapes and not _fits(plan, frame.values)):
         plan = fragment.plan = _prepare_value(frame, fragment, target)
@@ -245,7 +256,11 @@ async def truth_of(frame: Frame, fragment: Fragment) -> bool:
 
 
 async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Rows:
-    """Run a statement. `most` limits a query's rows, unless it is 0, AS_FETCHED or ONLY_COUNTED."""
+    """Run a statement, and return its rows.
+
+    A positive `most` limits a query's rows, and 0 means all of them. With AS_FETCHED they may be produced on demand
+    (`Rows.later`), and with ONLY_COUNTED they are only counted.
+    """
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
@@ -303,7 +318,7 @@ async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence
 
 
 async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int = 0) -> Rows:
-    """The rows of a prepared statement."""
+    """Run a prepared statement, and collect its rows. `most` is as in `rows_of`."""
     if prepared.kind == "transactionstmt":
         raise QueryError("unsupported transaction command in PL/pgSQL", "0A000")
     only_counted = most == ONLY_COUNTED
@@ -316,7 +331,7 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
         outcome = await outcome.wait()
     if outcome is None:
         outcome = await run_undescribed(partial(frame.host.run, wanted=most, declined=True), prepared, params)
-    shown = prepared.steps is None or prepared.columns is not None  # else they come from a rule's SELECT
+    shown = prepared.steps is None or prepared.columns is not None  # otherwise the rows come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     batches = outcome.batches
     if batches is None or not shown:

@@ -1,4 +1,8 @@
-"""Defines a compiled routine body (`Compiled`) and the state of one call of it (`Frame`)."""
+"""Defines a compiled routine body (`Compiled`) and the state of one call of it (`Frame`).
+
+The sessions of a node share a `Compiled`, so everything that changes during a call is in its `Frame`. A slot is a
+variable's index in `Frame.values`, and a fragment is an SQL expression or statement embedded in the body.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,10 @@ class Compiled:
     checked: tuple[Variable, ...] = ()
     """Pseudo-variables for the result, or for each of its fields, if it has domains to check."""
     checked_fields: tuple[Variable, ...] = ()
-    """PL/pgSQL only: pseudo-variables for the fields of a record not built from OUT parameters, if any has a domain."""
+    """Pseudo-variables for checking the fields of a `record` that a PL/pgSQL body returns, if any field has a domain.
+
+    They are not used for a record that is built from OUT parameters.
+    """
     changes_current: bool = False
     """Whether it contains WHERE CURRENT OF, so that its cursors must track the keys of their rows."""
     preferred: str = ""
@@ -64,7 +71,7 @@ class Compiled:
     expression: Value | None = None
     """The body of an SQL function, if it is a single expression."""
     only_computes: bool = False
-    """Whether that expression reads nothing, changes nothing and calls no routine, so that it needs no statement."""
+    """Whether `expression` reads nothing, changes nothing and calls no routine, so it can run without a statement."""
     fitting: Any = None
     """The columns of the last statement, once they have been validated against the result type."""
     definition: Routine | None = None
@@ -105,14 +112,19 @@ class Frame:
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
         self.given = ParameterContext(context, self.values)
         self.ready: dict[Fragment, Function] = {}
-        """Expressions that can be called without revalidation: they have no side effects, and return the
-        target type.
+        """The compiled expressions that generated code can call directly, without checking that their plans are valid.
+
+        Each has no side effects and returns its target type. `check_ready` clears them when plans may have become
+        invalid.
         """
         self._names: object = None
         self.results: HeldRows | None = None
         """The accumulated rows of a set-returning PL/pgSQL function."""
         self.result_domains: Sequence[int] = ()
-        """The domain that the result, or each of its fields, already has. Their NULLs pass `Compiled.checked`."""
+        """The domain that the result, or each of its fields, already has.
+
+        A NULL with the right domain is not checked.
+        """
         self.errors: list[DatabaseError] = []
         """The errors whose handlers are running, innermost last."""
         self.query: Fragment | None = None

@@ -1,4 +1,10 @@
-"""Defines the interface through which a running routine body accesses its session."""
+"""Defines the interface through which a running routine body accesses its session.
+
+`recorded` runs a binding function, and returns its result together with the catalog objects and settings that it
+depended on. `holds` tests whether such dependencies are still valid. `names` returns the same object until name
+resolution changes, and `scope` is a cache key for that state. `try_run` tries to run a statement on a fast path, and
+returns None if `run` is needed.
+"""
 
 from __future__ import annotations
 

@@ -54,11 +54,11 @@ _PASSING_NULL: Final = (
     *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
 )
 _FORBIDDEN: Final = (tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge)
-"""Nodes that prevent inlining, because the call checks whether a non-volatile function can lock or change rows."""
+"""Nodes that prevent inlining, because only a real call rejects row locks and writes in a non-volatile function."""
 _WRITTEN: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
-"""The fields of a DML node that come from the statement.
+"""The fields of a DML node in which calls are inlined: those that come from the statement.
 
-The others come from its table, and can run without a session.
+The other fields hold the table's stored expressions, which can run without a session.
 """
 
 
@@ -153,7 +153,10 @@ class _Inlining:
         )
 
     def _simple_case(self, case: tree.Case, inside: frozenset[int]) -> tree.Case:
-        """Inline within a simple CASE, but not operators and casts on its subject, which a nested CASE would hide."""
+        """Inline calls within a simple CASE, except the operators and casts that are applied to its subject.
+
+        Inlining those could move the subject into a nested CASE, which would hide it.
+        """
 
         def beside_subject(node: Any) -> Any:
             return None if node != case.subject and case.subject in walk.nodes(node) else self.within(node, inside)
@@ -185,7 +188,10 @@ class _Inlining:
             return None
 
     def _is_allowed(self, body: BindEnvironment) -> bool:
-        """Whether the user has the privileges that a body needs. If not, only an executed call may fail."""
+        """Whether the user has the privileges that a body needs.
+
+        If not, the call is not inlined, so that the error is raised only if the call is executed.
+        """
         needs = body.needs.listed()
         access = access_of(self._catalog, body.settings.acting_role(self._catalog)) if needs else None
         try:
@@ -243,8 +249,10 @@ class _Inlining:
     # ---- functions in FROM -----------------------------------------------------------------------
 
     def _scan(self, scan: tree.FunctionScan, inside: frozenset[int]) -> tree.Relation:
-        """Inline a function in FROM. Equal scans get the same result, since a copied subquery runs once only if its
-        copies stay equal.
+        """Inline a function in FROM.
+
+        Equal scans get the same result, because a subquery that was copied runs only once as long as its copies stay
+        equal.
         """
         made = next((made for known, made in self._subqueries if known == scan), None)
         if made is None:

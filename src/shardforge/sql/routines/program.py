@@ -31,7 +31,10 @@ from shardforge.sql.routines.wording import words_for
 LINES_MAX: Final = 150
 DEPTH_MAX: Final = 12
 PARTS_MAX: Final = 32
-"""Limits per coroutine: lines, nesting depth, and consecutive statements or branches. The excess goes into others."""
+"""Limits per coroutine, on its lines, its nesting depth, and its consecutive statements or branches.
+
+Statements beyond a limit go into separate coroutines.
+"""
 
 
 class Program:
@@ -174,7 +177,7 @@ class _Writer:
     def _repeat(self, loop: syntax.Loop | syntax.ForRange, head: str) -> None:
         self._loop = loop
         with self._source.block(head):
-            if not loop.body:  # else each statement yields
+            if not loop.body:  # an empty body has no statement to supply a yield point
                 self._add(self._yield)
             self._body(loop.body)
         self._loop = None

@@ -73,9 +73,9 @@ class FieldDomains:
                 rule.check((), ParameterContext(self._host.context().eval, (row,)))
 
     def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
-        """Check the changed fields of a row that a trigger built without assignments.
+        """Check the fields of `row` that differ from `before`, for a row that a trigger built without assignments.
 
-        Its statement might allow NULLs.
+        The triggering statement might exempt NULLs from domain checks, so it cannot be relied on to check them.
         """
         for rule in self.rules(type_oid):
             if row[rule.place] != before[rule.place]:

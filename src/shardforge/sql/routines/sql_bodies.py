@@ -142,7 +142,8 @@ def compile_as_expression(body: Compiled, environment: BindEnvironment) -> None:
     if bound is None or body.routine is None:
         return
     calls = [node for node in walk.nodes(bound) if isinstance(node, tree.Call)]
-    # A non-volatile function passes its caller's snapshot on to its callees, and a volatile one takes its own.
+    # A body that calls itself or a non-immutable routine needs a real call, to choose the callee's snapshot: a
+    # non-volatile function passes on its caller's, and a volatile one takes its own.
     if any(call.proc == body.routine.id or (call.proc >= FIRST_USER_OID and call.volatile != "i") for call in calls):
         return
     try:

@@ -2,8 +2,9 @@
 
     BEGIN NEW.changed := now(); RETURN NEW; END   and   UPDATE t SET n = 1   ->   UPDATE t SET n = 1, changed = now()
 
-Such an assignment is called a stamp. The statement gets a copy of its table without those triggers. This also prevents
-other tenants from copying its plan, which is necessary because their triggers might call different functions.
+Such an assignment is called a stamp. `with_stamps` runs when an UPDATE is prepared, after binding. It appends the
+stamps to the SET list, and gives the statement a copy of its table without those triggers. Using a copy also prevents
+other tenants from copying the plan. They must not, because their triggers might call different functions.
 
 Invariant: a stamp reads no row or variable, and has no side effects. It can read settings, so it is evaluated last.
 """
@@ -34,18 +35,19 @@ INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a ca
 SOURCE_MAX: Final = 1000
 """Maximum body length to examine. A longer body is unlikely to qualify, and parsing it would slow down planning."""
 _CLOCKS: Final = (1299, 2647, 2648)
-"""now, transaction_timestamp and statement_timestamp."""
+"""The pg_proc oids of now, transaction_timestamp and statement_timestamp."""
 _NEW: Final = 0
 """The slot of NEW."""
 
 type Stamp = tuple[int, Expression]
-"""A column and its value."""
+"""A column's attnum, and the value assigned to it."""
 
 
 def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: CatalogSnapshot) -> tree.Update:
     """Fold the statement's BEFORE triggers into it if they all consist of stamps. Otherwise return it unchanged.
 
-    A plan that fires its triggers must not depend on their functions, so these are first read through `unrecorded`.
+    `unrecorded` is a view of the catalog that records no plan dependencies. The trigger functions are examined through
+    it, because the plan must depend on them only if they are folded.
     """
     table = update.table
     firing = [one for one in table.triggers if "u" in one.events and one.enabled in ("O", "A")]

@@ -1,4 +1,7 @@
-"""Defines the syntax tree of PL/pgSQL. Variables are already resolved to their slots in the frame.
+"""Defines the syntax tree of PL/pgSQL, which `parser` builds and `program` compiles.
+
+Variables are already resolved to slots, which are indexes into the values of a call's frame. A bound cursor is one that
+was declared with its query.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/plpgsql.h.
 """
@@ -27,9 +30,9 @@ class Fragment:
     assignment: str = ""
     """The text of the assignment whose value it is, for error contexts."""
     keyed: bool = False
-    """Whether its rows also carry their keys: see `bind.dml.current_of`."""
+    """Whether it is a cursor's query whose rows also carry their keys, for WHERE CURRENT OF (`bind.dml.current_of`)."""
     definition: Definition = BY_PATH
-    """Its name bindings, if it was bound when it was stored."""
+    """The objects that its names resolved to, if they were recorded when the routine was created."""
     tree: dict[str, Any] | None = None
     """The parse tree to bind instead of `text`, for a trigger's WHEN."""
     plan: Any = None

@@ -3,6 +3,10 @@
 A variable is a slot in the frame, and is the parameter `Param(slot)` of every expression and statement in the body. The
 fields of a row variable come from its type, and those of a `record` from its current value.
 
+The shape of a `record` is the names, types and collations of its current fields, and an assignment can change it.
+`VariableResolver` therefore notes each shape that the binder relied on. `fragments` compares these with the current
+values before it reuses a plan, and binds the SQL again if they differ.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (plpgsql_ns_lookup, resolve_column_ref).
 """
 
@@ -28,7 +32,10 @@ type Fields = tuple[tuple[str, int, int], ...]
 type Shape = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """Names, types and `Record.collations` of the fields that a record has."""
 UNCOLLATED: Final[Shape] = ((), (), ("",))
-"""A wildcard shape that matches any record without collations, and an unassigned record."""
+"""The shape to note if a plan assumes only that a record's fields have no collations of their own.
+
+It matches every such record, whatever its fields, and also a record that is not assigned yet.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -122,10 +129,13 @@ class VariableResolver:
         self._variables = variables
         self._records = records
         self.shapes: dict[int, Shape] = {}
-        """The shapes of the records whose fields were used. The bound result is valid while these are unchanged."""
+        """By slot, the shape of each record whose fields were used.
+
+        The bound result is valid while these are unchanged.
+        """
         self._columns = columns or {}
         self.origins: dict[int, Sequence[Any]] = {}
-        """Likewise, the `columns` of each record whose field domains were used."""
+        """By slot, the source columns of each record whose field domains were used. These must also stay unchanged."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """Resolve a dotted name to a variable or one of its fields. Raises: 42703 for a missing field."""
@@ -148,12 +158,13 @@ class VariableResolver:
         return expression
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
-        """See `Names`."""
+        """Whether `f.a` means the parameter `a`, even if there is a parameter `f` with a field `a`."""
         return self._names.is_labelled_input(names)
 
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
         """Apply the variable's collation to a parameter, if it differs from that of the routine's arguments."""
-        if parameter.index >= len(self._variables):  # a literal extracted from the text
+        # Not a variable, but a literal that became a parameter for plan sharing.
+        if parameter.index >= len(self._variables):
             return parameter
         variable = self._variables[parameter.index]
         collation = "" if variable.collation == (self.collation or "default") else variable.collation
@@ -165,7 +176,10 @@ class VariableResolver:
         )
 
     def domain(self, index: int) -> int:
-        """The domain of the variable in a slot. A literal extracted from the text has none."""
+        """The domain of the variable in a slot, or 0.
+
+        An index beyond the variables is a literal that became a parameter for plan sharing, and has no domain.
+        """
         return self._variables[index].domain if index < len(self._variables) else 0
 
     def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
@@ -202,10 +216,10 @@ class VariableResolver:
 
 
 def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column, *, checked: bool) -> int:
-    """The domain of a table's column, or of a query's output column.
+    """The domain of a table's column, or of a query's output column; 0 for none.
 
-    With `checked`, only a domain whose constraints the values have passed. A view's column can have a domain without
-    that.
+    With `checked`, a domain is returned only if the values have passed its constraints. A view's column can declare a
+    domain although its values were never checked.
     """
     if isinstance(column, Column):
         return column.domain
