@@ -6,6 +6,9 @@ pg_get_constraintdef, pg_get_viewdef and similar functions. `rules` applies rewr
 
 `references` declares every oid in a descriptor and in its stored text. A restore or a database copy assigns new oids.
 `oid_map` rewrites them in descriptors, and `copied_pairs` in keys and rows.
+
+The bindings of a text record the object that each of its names resolved to at creation, so that later renames and
+search paths do not change its meaning.
 """
 
-INTERRUPTIBLE = True  # the alarm may interrupt it: it uses only its statement and a catalog snapshot
+INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot

@@ -1,4 +1,8 @@
-"""Formats constants and types as SQL without a catalog. `former.visible_names` replaces the oids in the result."""
+"""Formats constants and types as SQL without a catalog.
+
+A type that is not built in gets a generated name that contains its oid. `former.visible_names` later replaces these
+with real names.
+"""
 
 from __future__ import annotations
 

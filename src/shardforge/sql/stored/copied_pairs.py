@@ -1,11 +1,13 @@
-"""Rewrites the key-value pairs of restored or copied tables with the new oids from `numbers`. PURE.
+"""Rewrites the key-value pairs of restored or copied tables with their new oids. PURE.
+
+`Keys` does the conversion, using the `OidMap` `numbers`, which maps old oids to new ones.
 
 A key identifies its table and index by eight bytes, called the *place*. The place follows the leading letter in a
 range-sharded table, the bucket in a hash-sharded table, and the shard key in a colocated table. A secondary index entry
 stores its row's key, which must be rewritten too.
 
 Oids also occur in values: a composite value stores the type oids of its fields, a large object stores role oids, and a
-reg value (`reg_values`) can reference any object.
+value of regclass or another reg type can reference any object (`reg_values`).
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ def _rows(old: Table, new: Table, numbers: OidMap, regs: RegMap) -> _Conversion 
 
 
 def _key_maker(table: Table, index: Index) -> Callable[[Sequence[Any]], bytes]:
-    """Build a function that maps a stored row's values to its key in a plain index."""
+    """Build a function that maps a stored row's values to its key in an index whose keys are all columns."""
     space, position = IndexSpace(table, index), {column: at for at, (column, _) in enumerate(table.layouts[-1])}
 
     def key(row: Sequence[Any]) -> bytes:
@@ -144,7 +146,8 @@ class Keys:
         """Convert pairs, which should be roughly in key order. Pairs of other tables are dropped."""
         found: list[tuple[bytes, bytes]] = []
         indexes = self._wanted
-        # Most keys share their prefix, through the place, with the previous key. So do the row keys in entries.
+        # Most keys have the same prefix, up to the end of the place, as the previous key, so the last old and new
+        # prefixes are cached. The same holds for the row keys stored in index entries.
         old = new = old_row = new_row = b""
         index: _Index | None = None
         for key, value in pairs:

@@ -1,5 +1,9 @@
 """Records, compares and renames the stored expressions of tables, domains and parameters.
 
+A descriptor stores an expression, such as a CHECK or a default, as one string that holds its SQL text and its bindings.
+The bindings record the object that each name resolved to at creation. To create one, DDL builds a `NewExpression`,
+binds its `node`, and calls `stored`. An `ExpressionContext` (`place`) gives the table and type that it is bound for.
+
 Partitions and children share an expression with their parent table, but have different column numbers. The text
 therefore uses unqualified column names, and the bindings include neither those columns nor the table's row type.
 """
@@ -44,7 +48,10 @@ class NewExpression:
     """An expression that is being bound for the first time. Binding its `node` records what its names resolve to."""
 
     def __init__(self, node: Node, place: ExpressionContext, *, is_spelled: bool = False) -> None:
-        """An untyped literal or ROW takes the type of `place`. `is_spelled` means it comes from the legacy format."""
+        """An untyped literal or ROW takes the type of `place`.
+
+        `is_spelled` means that `node` is from the legacy format.
+        """
         self._place = place
         self.definition = NewDefinition()
         self.definition.is_expression = True
@@ -99,8 +106,9 @@ def _is_whole(part: object) -> bool:
 
 
 def _has_fields(bound: tree.Expression, row_type: int) -> bool:
-    """Whether an expression builds, or selects fields from, a value of its table's row type other than the
-    current row.
+    """Whether an expression builds a value of its table's row type, or selects a field from such a value.
+
+    A reference to the current row does not count.
     """
     for part in walk.nodes(bound):
         row = part.arg if isinstance(part, tree.FieldSelect) else part
@@ -204,7 +212,10 @@ class _Normalizer:
         return self._selected(row, name[0]) if is_column and (row := self._row(args[0])) else None
 
     def _fields(self, item: Node) -> list[Node]:
-        """Normalize an item of a ROW. A star expands to the current columns, but a whole-row reference must not."""
+        """Normalize an item of a ROW. A star expands to the current columns.
+
+        A whole-row reference is wrapped in COALESCE, because its normal spelling `row.*` would also expand there.
+        """
         selection = item.get("A_Indirection", {})
         is_star = selection.get("indirection") == [{"A_Star": {}}]
         row = self._row(selection["arg"] if is_star else item)
@@ -328,7 +339,7 @@ def has_columns(text: str) -> bool:
 def refers_to(text: str, column: Column) -> bool:
     """Whether a stored expression names a column.
 
-    A whole-row reference does not, as it survives dropping any column.
+    A whole-row reference does not count, because it stays valid when any column is dropped.
     """
     return column.name in _column_names(text)
 

@@ -1,4 +1,7 @@
-"""The NOT NULL constraints that pg_constraint lists, with their oids. Only version 18 lists any."""
+"""Finds the NOT NULL constraints that pg_constraint lists, with their oids.
+
+They are listed only in a database that reports PostgreSQL 18.
+"""
 
 from __future__ import annotations
 

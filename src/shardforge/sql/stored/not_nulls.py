@@ -36,7 +36,10 @@ class NotNullConstraint(NamedTuple):
 
 
 def names_all_not_nulls(catalog: CatalogSnapshot) -> bool:
-    """Whether every NOT NULL is a named constraint. Applications for older versions give such names to CHECKs."""
+    """Whether every NOT NULL counts as a named constraint, which requires a database that reports version 18.
+
+    Applications for older versions may use the derived names, such as `t_a_not_null`, for their own CHECK constraints.
+    """
     return catalog.database.postgresql_version >= 18
 
 

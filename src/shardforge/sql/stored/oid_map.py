@@ -1,6 +1,7 @@
 """Assigns new oids to restored or copied objects, in descriptors and stored text, as the old oids may be in use.
 
-Only `renumber` is asynchronous, because it allocates the oids. `copied_pairs` applies them to keys and rows.
+The caller first allocates the new oids of all objects with `renumber`, the only asynchronous step. It then builds an
+`OidMap`, and rewrites each descriptor with `OidMap.descriptor`. `copied_pairs` applies the same map to keys and rows.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ class OidMap:
     """Maps old oids to new ones. Oids that are not in the map stay unchanged."""
 
     def __init__(self, oids: Mapping[int, int], namesakes: Mapping[int, int] | None = None) -> None:
-        """`namesakes` maps objects that stored queries reference by name to the objects that now have those names."""
+        """`oids` maps old oids to new ones.
+
+        `namesakes` maps the old oid of an object that a stored query names to the oid of the object that now has that
+        name.
+        """
         self._oids = oids
         self._namesakes = namesakes or {}
 

@@ -1,4 +1,9 @@
-"""Binds a definition for the first time, which yields its stored text, its bindings and its dependencies."""
+"""Binds a definition for the first time, which yields its stored text, its bindings and its dependencies.
+
+A definition is a view, policy, rule or SQL-standard routine body. Its bindings record the object that each name
+resolved to. DDL marks the parse trees with `Recording.own`, binds them with `bind`, and then takes the text to store
+from `written_out` and the dependencies from `uses`.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,8 @@ class Recording:
 def written_out(environment: BindEnvironment, tree: Node) -> Node:
     """Copy a tree that was just bound, removing its marks, qualifying its columns and expanding `*`.
 
-    The bindings do not need this. Rules and updatable views do, because they take the tree apart.
+    The bindings alone would preserve its meaning. Rules and updatable views need the explicit form, because they use
+    parts of the tree separately.
     """
     assert environment.meanings is not None, "it was bound as a definition"
     made: Node = _written_out(environment.meanings, tree)

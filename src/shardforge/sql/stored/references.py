@@ -56,7 +56,10 @@ class Kind(enum.Enum):
     USE = enum.auto()
     """An object that this one depends on, such as a type. A copy may use an existing object."""
     NAMED = enum.auto()
-    """Like USE, for a stored query. In a copy of one table, only the existing object of that name can replace it."""
+    """Like USE, but for an object that a stored query names.
+
+    When a single table is copied, only the existing object of that name can replace it.
+    """
     MENTIONED = enum.auto()
     """An object that a constant references. It may have been dropped, unless the definition also has it as NAMED."""
     FORMER = enum.auto()
@@ -215,12 +218,15 @@ def _collation(walk: _Walk, kept: str) -> str:
 
 
 def _text(walk: _Walk, stored: str) -> str:
-    """A query from an earlier release, or one that its author wrote with oids."""
+    """Map the oids in SQL text. They occur in queries from an earlier release, and where an author wrote them."""
     return renumbered_text(stored, partial(walk.oid, Kind.USE), partial(walk.oid, Kind.MENTIONED))
 
 
 def _expression(walk: _Walk, text: str) -> str:
-    """A stored expression. Unlike a query, it may use a renamed copy of an object. Its text is unchanged."""
+    """Map the oids in a stored expression's bindings, leaving its text unchanged.
+
+    Unlike a query, an expression may use a copy of an object that has another name.
+    """
     stored = unpacked(text)
     if stored is None:
         return _text(walk, text)
@@ -251,7 +257,10 @@ def _bound_oid(walk: _Walk, oid: int) -> int:
 
 
 def _index_column(walk: _Walk, column: IndexColumn) -> IndexColumn:
-    """An index column. It stores its operator class by name, so an extension's class uses the extension's first oid."""
+    """Map an index column to its copy, and report the extension of its operator class as a dependency.
+
+    The class is stored by name and not by oid, so the extension's first oid represents it.
+    """
     method = walk.holder.method
     known = class_of(method, column) if column.operator_class or method != "btree" else None
     if known is not None and known.extension:
@@ -260,7 +269,7 @@ def _index_column(walk: _Walk, column: IndexColumn) -> IndexColumn:
 
 
 def _storage(_: _Walk, number: object) -> object:
-    """A storage or index number. It is left unchanged, and `Numbers` derives the copy's from the new oids."""
+    """Leave a storage or index number unchanged. `OidMap.descriptor` derives the copy's numbers from the new oids."""
     return number
 
 

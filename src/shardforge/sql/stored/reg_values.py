@@ -1,8 +1,9 @@
-"""Remaps stored values of regclass and the other reg types when a copy assigns new oids. PURE.
+"""Remaps stored values of regclass and the other reg types when a restore or copy assigns new oids. PURE.
 
 Such a value is stored as an oid but denotes a name, as it does in a dump. A copy therefore remaps it, however deeply it
-is nested. Keys that contain one are recomputed from the row, which is possible unless that requires evaluating an
-expression.
+is nested. `RegColumns` finds the affected columns and builds a `RegMap`, which `copied_pairs` applies to each row. Keys
+that contain a reg value are recomputed from the row. That is impossible if it requires evaluating an expression, and
+`obstacles` reports such cases.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _NAMES: Final[Mapping[int, tuple[type, ...]]] = {
 }
 """The descriptor classes of the objects that each reg type can reference."""
 _WITHOUT_OIDS: Final = frozenset({oids.BOOL, oids.TSVECTOR, oids.TSQUERY})
-"""Result types that do not change as long as the arguments reference the same objects."""
+"""Types that cannot hold an oid, so an expression's result of such a type is assumed to survive the remapping."""
 
 
 class RegMap(msgspec.Struct, frozen=True):

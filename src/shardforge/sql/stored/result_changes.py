@@ -2,6 +2,9 @@
 
 When you change what such a function returns, add a row here. Indexes, generated columns and partition keys that call it
 are then recomputed. A change from an error to a value needs no row, because no result was stored.
+
+A revision is the number of the cluster version whose release computes the results. `staleness` compares these rows with
+the revision and the reported PostgreSQL version under which each object was computed.
 """
 
 from __future__ import annotations
@@ -29,8 +32,8 @@ class ResultChange:
     in_bodies: tuple[str, ...]
     """Regular expressions that must all match the text of a user-defined function for it to be affected.
 
-    Bodies are bound only when they run, so only their text can be checked. The text includes their callees, and the
-    call's collation, types and constants.
+    Bodies are bound only when they run, so only their text can be checked. The searched text also includes the bodies
+    of the functions that it calls, and words for the call's collation, types and constants.
     """
     _: KW_ONLY
     revision: int = 0

@@ -54,7 +54,10 @@ _SIDES: Final = ("old", "new")
 _CUT: Final = frozenset({1042, 1043, 1560, 1562})
 """char, varchar, bit and varbit. An explicit cast to these would truncate an overlong value instead of failing."""
 _NOT_RETURNED: Final[Node] = {"RETURNING a column that is newer than the rule": {}}
-"""A placeholder node. The binder rejects an unknown node, and puts its name into the error."""
+"""A placeholder for a column that the rule's RETURNING lacks.
+
+The binder rejects any unknown node as unsupported, and uses its name as the error's text.
+"""
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
 
 
@@ -140,7 +143,10 @@ class StatementRows:
         self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
         self._reveals = bool(self._views) or definition_of(self.node).has_bindings
-        """Whether the statement may not know the columns by their current names."""
+        """Whether `old` must be read through the alias `BELOW` (`bind.dml.revealed`).
+
+        That is necessary if the statement goes through views or is stored, since it may then use other column names.
+        """
         self.columns = [c for c in with_view_defaults(self._views, self.relation) if not c.dropped and not c.hidden]
         self._width = width
         self._alias = self.node["relation"].get("alias", {}).get("aliasname", self.node["relation"]["relname"])
@@ -162,7 +168,7 @@ class StatementRows:
         return select(targets, self._from(self.range_var()), self._where())
 
     def asked(self) -> Node:
-        """A SELECT that requires the same privileges as the statement's own expressions."""
+        """A SELECT of the statement's own expressions, which is bound to collect the privileges that they require."""
         if self.kind == "InsertStmt":
             return self.with_ctes(self._inserted())
         values = [target(value, name) for name, value in self.assigned.items()] or [target(_NULL, "one")]
@@ -178,7 +184,7 @@ class StatementRows:
         return {**self.node["relation"], "written": True}
 
     def value(self, side: str, name: str) -> Node:
-        """A column of `old` or `new`, as an expression over the FROM list of an UPDATE or DELETE."""
+        """The column `name` of `old` or `new` (`side`), as an expression over the FROM list of an UPDATE or DELETE."""
         column = next((one for one in self.columns if one.virtual and one.name == name), None)
         if column is not None and side == "new":
             return self._computed(column, {c.name: self.value(side, c.name) for c in self.columns if not c.virtual})
@@ -220,7 +226,10 @@ class StatementRows:
         return [self.node["whereClause"]] if "whereClause" in self.node else []
 
     def returned(self, wanted: list[Node], action: Node) -> list[Node]:
-        """Rewrite a RETURNING list in terms of an action whose own RETURNING list supplies the relation's columns."""
+        """Rewrite the statement's RETURNING list `wanted` so that a rule's `action` can return it.
+
+        The action's own RETURNING list supplies the value of each of the relation's columns.
+        """
         given = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
         pairs = zip(definition_of(action).columns(self.relation), given, strict=False)
         by_number = {column.id: value for (_, column), value in pairs if column is not None}

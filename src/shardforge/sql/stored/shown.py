@@ -51,7 +51,7 @@ def plain_strings(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """The session for which a definition is printed. Names are schema-qualified if its search path misses them."""
+    """The session for which a definition is printed. A name is schema-qualified if its search path does not find it."""
 
     catalog: CatalogSnapshot
     search_path: Sequence[str]
@@ -106,9 +106,9 @@ class Reader:
         return self.with_names(_CONSTANT.sub(self._constant, text) if "'::" in text else text)
 
     def with_names(self, text: str) -> str:
-        """As `visible`, for text that is bound again.
+        """Like `visible`, for text that will be bound again.
 
-        Times are not reformatted, as zone abbreviations are ambiguous.
+        Times are not reformatted, because zone abbreviations are ambiguous.
         """
         return plain_strings(visible_names(text, self.catalog, self.search_path))
 

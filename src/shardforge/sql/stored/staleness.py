@@ -1,6 +1,11 @@
-"""Determines which stored results are stale because they predate a declared change of a function. PURE.
+"""Determines which stored results are stale because a function's results have changed since. PURE.
 
-See docs/internals/semantics.md.
+Indexes, generated columns and partition keys store the results of immutable functions. A release, or a change of the
+PostgreSQL version that a database reports, can change those results (`result_changes`). So each such object has a
+record of the `Semantics` under which it was computed: the reported version, and the revision, which is the cluster
+version whose release computed the results. An object is stale if a change that affects it lies between its record and
+the database's current semantics. A missing record is older than every change. Plans avoid a stale index until a
+background job has rebuilt it. See docs/internals/semantics.md.
 
 Invariant: the result depends only on descriptors. All processes, a standby and a restored database therefore agree
 immediately, and no statement depends on the rebuild job.
@@ -57,9 +62,9 @@ def expressions_of(part: Index | Column | Table) -> tuple[str, ...]:
 
 
 def record_for(catalog: CatalogSnapshot, table: Table, texts: Iterable[str]) -> Semantics | None:
-    """The semantics to record for results computed now.
+    """The semantics to record for the results of these expressions, or None if no change affects them.
 
-    Calls of user functions always need one, as bodies can change.
+    A call of a user-defined function always needs a record, because its body can change.
     """
     calls = list(_calls(catalog, table, texts))
     needs_one = any(call.proc >= FIRST_USER_OID or _dependencies(catalog, call) for call in calls)
@@ -118,10 +123,11 @@ def _outdated(table: Table, part: str, remedy: str) -> QueryError:
 
 
 def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
-    """The table as writers see it. A constraint's index is marked 'stale' if they cannot compute its old entries.
+    """The table as writers see it: a constraint's index is marked 'stale' if its old entries cannot be reproduced.
 
-    The old semantics are enforced only until the rebuild, which never happens for a temporary table. A database without
-    a revision cannot rebuild anything, so its tables are written as in release 0.6.0.
+    An index whose entries can be reproduced enforces the old semantics until it is rebuilt. A temporary table is never
+    rebuilt by the job, so all its stale constraint indexes except the primary one are marked. A database without a
+    revision cannot rebuild anything, so its tables are written as in release 0.6.0.
     """
 
     def marked(index: Index) -> Index:
@@ -205,9 +211,9 @@ def _lies_between(change: ResultChange, record: Semantics | None, now: Semantics
 
 
 def _remembered(catalog: CatalogSnapshot, table: Table, texts: tuple[str, ...]) -> list[Dependency]:
-    """The cached dependencies of some expressions.
+    """The changes that affect some expressions, from a cache.
 
-    The planner asks once per path, and binding costs more than planning.
+    The planner asks once per access path, and binding the expressions costs more than planning.
     """
     known: dict[object, tuple[object, list[Dependency]]] = catalog.derived.setdefault(Dependency, {})
     key, inputs = (table.id, texts), (table.columns, table.text_order, catalog.routines, catalog.database)

@@ -1,4 +1,9 @@
-"""Converts an expression in the legacy format to one with bindings."""
+"""Converts an expression in the legacy format to one with bindings.
+
+The legacy format of release 0.6.0 writes oids into the SQL text. The current format has names in the text, and bindings
+that record the object of each name. `converted` restores the names, binds the text to record the bindings, and checks
+that both forms bind to the same tree.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Writes a bound expression exactly as release 0.6.0 does, because its nodes print and compare the text directly.
+"""Writes a bound expression as SQL text exactly as release 0.6.0 does, for use during an upgrade.
 
-The text has PostgreSQL's non-pretty form, with every implicit cast written out, and with oids instead of the names of
-user-defined objects.
+Nodes that still run 0.6.0 print and compare stored text directly, so it must match theirs. The text has PostgreSQL's
+non-pretty form, with every implicit cast written out, and with oids instead of the names of user-defined objects.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr).
 """
@@ -51,7 +51,7 @@ def _operator_of(proc: int) -> str | None:
     return _operators().get(proc)
 
 
-@lru_cache(maxsize=1)  # filling it yields, so a simulation must be able to clear it
+@lru_cache(maxsize=1)  # filling this cache has yield points, so a simulation must be able to clear it
 def _operators() -> dict[int, str]:
     return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
 
@@ -211,7 +211,7 @@ class _Printer:
         return self._fields(e.args) + (f"::{format_type(e.type)}" if is_composite(e.type) and not e.whole else "")
 
     def _fields(self, items: tuple[tree.Expression, ...]) -> str:
-        """A ROW. A bare `t.*` would expand to its columns there."""
+        """Print a ROW. A whole-row item is wrapped in COALESCE, because a bare `t.*` would expand to its columns."""
         texts = (f"COALESCE({self.show(item)})" if self._stays_whole(item) else self.show(item) for item in items)
         return f"ROW({', '.join(texts)})"
 

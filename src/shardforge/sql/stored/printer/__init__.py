@@ -4,6 +4,9 @@ The stored text is parsed and bound. The printer walks the parse tree, and takes
 (`bind.meanings`): its type, implicit casts, function, and the FROM item of each column. The printed text therefore has
 the same meaning under the reader's search path. `state` dispatches each node to the module that registered for it.
 
+The reader is the session that asks for the text. The legacy format is that of release 0.6.0, which stores no bindings
+(the recorded objects of a text's names).
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """
 

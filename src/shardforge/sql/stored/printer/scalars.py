@@ -219,7 +219,10 @@ def members(p: Printer, items: Sequence[Node]) -> Iterator[Member]:
 
 
 def member_term(p: Printer, member: Member, made: tree.Expression | None = None, *, shown: bool = True) -> Term:
-    """Print a member, converted to `made` or else as its context requires. A cast keeps a whole row from expanding."""
+    """Print a member, converted to the type of `made`, or else as its context requires.
+
+    A whole row gets a cast, so that `t.*` does not expand to its columns when the text is parsed.
+    """
     if member.node is None:
         assert member.term is not None, "a star stands for it"
         return member.term
@@ -250,7 +253,7 @@ def _array(p: Printer, node: Node) -> Term:
 
 
 def _array_as(p: Printer, node: Node, array_type: int) -> Term:
-    """Print an ARRAY with a given type. The binder records none for an inner ARRAY[...], so it uses the outer one's."""
+    """Print an ARRAY with a given type. Nested ARRAYs get the same type, because the binder records none for them."""
     texts = [
         _array_as(p, item["A_ArrayExpr"], array_type).text if "A_ArrayExpr" in item else p.shown(item).text
         for item in node.get("elements", [])

@@ -49,7 +49,10 @@ class Style(NamedTuple):
     width: int = 0
     """The column at which select lists and FROM lists wrap. Negative means never."""
     exact: bool = False
-    """Whether the text will be bound again. Session formats could then lose digits or make a time zone ambiguous."""
+    """Whether the text will be bound again.
+
+    The session's formats are then not used, because they could lose digits or make a time zone ambiguous.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +112,7 @@ class Printer:
         """Whether the only column is the VALUE of a domain's check."""
         self.routine = ""
         self.parameters: Sequence[str] = ()
-        """The names of the routine whose body is printed, and of its input parameters."""
+        """`routine` is the name of the routine whose body is printed, and `parameters` names its input parameters."""
 
     # ---- expressions -----------------------------------------------------------------------------
 
@@ -210,7 +213,7 @@ class Printer:
     # ---- parentheses -----------------------------------------------------------------------------
 
     def enclosed(self, text: str) -> str:
-        """Finish an operator construct. The plain style puts parentheses around every one."""
+        """Parenthesize an operator construct, unless the style is pretty."""
         return text if self.style.pretty else f"({text})"
 
     def operand(self, term: Term, outer: Kind, operator: str = "", *, first: bool = False) -> str:
