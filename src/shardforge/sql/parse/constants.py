@@ -10,6 +10,9 @@ A text gets no template if it contains anything unusual: dollar quotes, paramete
 strings with escapes other than an escaped backslash, multi-part strings, nested comments, or numbers that contain
 letters.
 
+A template is the text with a placeholder for each literal. The plan cache is keyed by it, so a statement that matches a
+cached template is neither parsed nor planned. To lift a text is to split it into its template and its values.
+
 Source: PostgreSQL 17, src/backend/parser/scan.l (the scanner of libpg_query).
 """
 
@@ -30,7 +33,7 @@ VALUES_MAX: Final = 4_000
 """Maximum number of literals in a text that shares a plan. They are extracted without a yield point."""
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 _NEGATED_DIFFERENTLY = (_INT4_MAX + 1, _INT8_MAX + 1)
-"""Integers that fit a smaller type when negated."""
+"""Integers that fit a smaller type when negated. A text that contains one gets no template."""
 
 _SPACE = r"[ \t\n\r\f\v]"
 _LETTER = r"A-Za-z_\x80-\U0010ffff"
@@ -60,7 +63,10 @@ _BLANKS: Final = " \t\n\r\f\v"
 _COMMENT_MAX: Final = 2000
 _first_comments = re.compile(rf"(?:(?:--[^\n\r\0]*+[\n\r]|/\*(?:[^*/\0]++|\*(?!/)|/(?!\*))*\*/){_SPACE}*+)+")
 _last_comment = re.compile(r"/\*(?:[^*\n\r\0-]++|-(?!-))*\*/")
-"""Excludes line breaks and `--`: with those, the match could start inside a string or comment, and contain SQL."""
+"""Matches a trailing comment.
+
+It excludes line breaks and `--`, because with those the match could start inside a string or comment, and contain SQL.
+"""
 _nothing = re.compile(rf"(?:{_SPACE}|;|--[^\n\r\0]*+|/\*[^*/\0]*+\*/)*")
 
 Value = int | str

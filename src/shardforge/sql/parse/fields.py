@@ -312,4 +312,4 @@ IMPLIED: Final = {
     "TypeName": "typemod",
     "VariableSetStmt": "jumble_args",
 }
-"""Fields that need no reader: they are derived from others, restate the default, or only record the syntax used."""
+"""Fields that no code needs to read: they follow from others, restate the default, or only record the syntax used."""

@@ -5,6 +5,8 @@
 
 The plan for a gathered list takes the values as one array. If a plan needs the individual values, the list is padded to
 a power of two by repeating its last value, which does not change the result.
+
+A template is a statement's text with a placeholder for each literal (`constants`). A placeholder is a NUL and a letter.
 """
 
 from __future__ import annotations
@@ -43,7 +45,10 @@ class Lifted(NamedTuple):
     lists: tuple[tuple[int, tuple[Value, ...]], ...] = ()
     """For each gathered list, the index of the first of its two placeholders, and all its values."""
     types: tuple[int, ...] | None = None
-    """The declared types, if the placeholders are `$n`. Each value is then an index into the statement's parameters."""
+    """The declared parameter types, if the placeholders are `$n` and not literals.
+
+    Each of `values` is then an index into the statement's parameters.
+    """
 
 
 def _lists(template: str) -> Iterator[tuple[re.Match[str], int]]:
@@ -101,7 +106,7 @@ def _gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
     for _, members in short.lists:
         if any(uses[index] > 1 or types[int(index)] != types[int(members[0])] for index in members):
             return None
-    seconds = {place + 1 for place, _ in short.lists}  # a single value fills both placeholders
+    seconds = {place + 1 for place, _ in short.lists}  # numbered separately, since a one-value list fills both
     numbers: dict[tuple[Value, bool], int] = {}
     new = [numbers.setdefault((index, place in seconds), len(numbers)) for place, index in enumerate(short.values)]
     first, *others = short.template.split("\0p")

@@ -9,6 +9,10 @@ request the parser's ordinary nodes.
 
 A mark is a generated column name. It is replaced by its list only if the parser finds that column at the start of an IN
 or VALUES list. That proves that this module and the parser read the preceding text, and hence the list, the same way.
+
+`statements.parse` calls `marked` to replace the lists, parses the shortened text, and calls `Marked.restored` to put
+the lists into the tree. A form is a VALUES cell without its value: its column, kind of literal and cast
+(`long_values`).
 """
 
 from __future__ import annotations
@@ -28,9 +32,15 @@ type Node = dict[str, Any]
 NAME: Final = "LiteralRows"
 """A node of this name holds a `Members` or a `LongValues`."""
 ITEMS_MIN: Final = LITERALS_MAX
-"""Shorter lists are left unchanged, because their statements can share a plan by extracting their literals."""
+"""Minimum number of literals in a long list.
+
+Shorter lists are left in the text, because their statements can share a plan by extracting their literals.
+"""
 CHANGED_ROWS_MIN: Final = 16
-"""Minimum rows for a long VALUES in DML. Clients send batches of any size, and each would need its own plan."""
+"""Minimum number of rows for a VALUES list in DML to count as long.
+
+It is low because clients send batches of any size, and each size would otherwise need its own plan.
+"""
 
 _TEMPLATE_MAX: Final = 10_000
 """Maximum length in characters of a marked text whose plan is cached."""
@@ -121,7 +131,7 @@ class Marked(NamedTuple):
     def has_values(self) -> bool:
         """Whether any of the lists is a VALUES list.
 
-        A statement with only IN lists can share a plan in the usual way.
+        A statement with only IN lists can instead share a plan by extracting its literals (`constants`).
         """
         return any(isinstance(found, LongValues) for found in self.lists.values())
 

@@ -28,7 +28,7 @@ _SPACE: Final = r"[ \t\n\r\f\v]*+"
 _NOT_TEXT: Final = r"\0\ud800-\udfff"
 _CHARACTERS: Final = rf"(?>(?:[^'{_NOT_TEXT}]++|'')*)"
 _STRING_END: Final = rf"'(?!{_SPACE}')"
-"""A string that continues on the next line is left to the parser."""
+"""Matches a closing quote, unless the string continues on the next line. Such a string is left to the parser."""
 _CAST: Final = r'::[\w ."]++(?>(?:\([0-9, ]++\)[a-zA-Z ]*+)?)(?>(?:\[\])*)'
 _TOKEN: Final = rf"""
       [eE]'(?>(?:[^'\\{_NOT_TEXT}]++|''|\\[^{_NOT_TEXT}])*){_STRING_END}
@@ -187,7 +187,10 @@ def _in_order(forms: list[Form], cells: Cells) -> tuple[Form, ...]:
 
 
 def _rank(form: Form) -> tuple[int, int, str]:
-    """Plain literals come first in their column. The others keep their order, which may decide the common type."""
+    """The sort key of a form. Literals without a cast come first in their column.
+
+    The other forms keep their order, because it may decide the column's common type.
+    """
     is_word = form.kind is Kind.OTHER and form.text.upper() in ("NULL", "TRUE", "FALSE", "DEFAULT")
     if is_word or (not form.text and form.kind is not Kind.PARAMETER):
         return form.column, form.kind, form.text

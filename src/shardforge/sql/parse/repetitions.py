@@ -4,9 +4,11 @@
     (a, b) IN ((4, 1), (7, 2), ...)
     (a = 4 AND b = 1) OR (a = 7 AND b = 2) OR ...
 
-The last part is repeated, which does not change the result. A part contains only names, literals and equalities. The
-preceding part contains a literal, and no comment or quote opens after that literal. The last part therefore cannot be
-inside a comment or quotes.
+A template is a statement's text with a placeholder for each literal (`constants`). A part is one WHEN arm, row or OR
+branch. Padding repeats the last part with its values, which does not change the result.
+
+The parts are found without parsing, yet the last part cannot be inside a comment or quotes. Placeholders occur only
+outside those, the preceding part contains one, and a part consists only of names, literals and equalities.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ _REPEATED: Final = [
 
 
 def with_usual_counts(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
-    """The template and the values of an equivalent statement."""
+    """Return the template and values of an equivalent statement in which each long run of parts is padded."""
     for pattern in _REPEATED if len(values) >= PARTS_MIN else ():
         template, values = _padded(pattern, template, values)
     return template, values

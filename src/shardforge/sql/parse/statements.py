@@ -2,6 +2,9 @@
 
 A statement in a longer script is reparsed by itself, so that its tree depends only on its text and can be cached by it.
 Invalid SQL raises QueryError 42601 with PostgreSQL's message and position.
+
+Parsing must not stall the event loop. A long text is therefore parsed on a thread, and a large tree is decoded from
+JSON in parts. With `with_literal_rows`, long lists of literals bypass the parser (`literal_rows`).
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ class Statement:
     text: str
     offset: int = 0
     marked: Marked | None = None
-    """The statement with marks for its long lists, if the tree holds those in compact form (`literal_rows`)."""
+    """If the tree holds long lists in compact form: those lists, and the text without them (`literal_rows`)."""
 
 
 class _LongStatement(Statement):
@@ -92,7 +95,7 @@ class _RawStatement(msgspec.Struct):
 
 
 class _ReadStatement(NamedTuple):
-    """A raw statement whose tree was read in windows."""
+    """Like `_RawStatement`, for a very large tree that was already decoded, a window of the JSON text at a time."""
 
     stmt: Node
     stmt_location: int = 0

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 class Clause(NamedTuple):
     """An ignored clause: parse tree `fields` that `clauses` accepts, or `options` that the statement's code accepts.
 
-    A clause has neither if its field is implemented in other contexts, or if its statement validates its values.
+    Both are empty if the clause's field is implemented in other contexts, or if its statement validates its values. The
+    entry then only documents the clause.
     """
 
     fields: str = ""
