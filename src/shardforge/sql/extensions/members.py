@@ -1,8 +1,8 @@
 """Tracks the member objects of installed extensions as the catalog changes. PURE.
 
-An extension lists the oids of its members. The views and domains of a built-in extension instead name their extension,
-because nodes of every release can read that form. Objects with fixed oids are not stored, and `pgdata` maps them to
-their extension.
+Membership is recorded in one of three ways. Normally, the extension's descriptor lists the oids of its members. The
+views and domains of a built-in extension instead name their extension, because nodes of every release can read that
+form. Built-in objects with fixed oids are not stored at all, and `pgdata` maps them to their extension.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
 
 _Granted = Table | View | Sequence | UserType | Routine | Schema
 Described = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod
-"""The members that have a descriptor. The others are stored with their functions."""
+"""The kinds of members that have their own descriptor. Operators and casts are stored in that of their function."""
 Member = Described | Operator | Cast
 
 

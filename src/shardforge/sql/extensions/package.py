@@ -71,7 +71,10 @@ class Package:
         return paths
 
     def installations(self) -> dict[str, list[Script]]:
-        """The shortest script sequence that installs each version. Ties go to the start with the greater name."""
+        """The shortest script sequence that installs each version.
+
+        On a tie, the install script with the greater name wins.
+        """
         found: dict[str, list[Script]] = {}
         for start in sorted(self._installable):
             for version, path in self.paths_from(start).items():
