@@ -67,7 +67,7 @@ def subscript_error(message: str, detail: str = "") -> QueryError:
 
 def check_size(dims: Sequence[int]) -> None:
     """Refuse an array larger than PostgreSQL's limit."""
-    if prod(dims) > MAX_ELEMENTS:
+    if prod(dims) > MAX_ELEMENTS or min(dims, default=0) < 0:
         raise QueryError(f"array size exceeds the maximum allowed ({MAX_ELEMENTS})", "54000")
 
 
@@ -339,9 +339,12 @@ def _receive(array_type: SqlType, receive_element: Receive) -> Callable[[bytes],
             raise cut_short()
         shape = [struct.unpack_from(">ii", data, 12 + 8 * i) for i in range(count)]
         dims = tuple(size for size, _ in shape)
+        check_size(dims)
+        for size, lower in shape:
+            if lower + size >= 1 << 31:
+                raise QueryError(f"array lower bound is too large: {lower}", "54000")
         if not count or not prod(dims):
             return EMPTY
-        check_size(dims)
         return Array(_received(data, at, prod(dims), receive_element), dims, tuple(lower for _, lower in shape))
 
     return receive

@@ -113,7 +113,7 @@ class Node:
         return self.shortest == self.longest
 
 
-_QUANTIFIER = re.compile(r"(?:([*+?])|\{([0-9]+)(?:(,)([0-9]*))?\})(\?)?")
+_QUANTIFIER = re.compile(r"(?:([*+?])|\{0*([0-9]{1,3})(?:(,)(?:0*([0-9]{1,3}))?)?\})(\?)?")
 _REPETITION = re.compile(r"\{[0-9]")
 PARTS_MAX = 43_000
 """PostgreSQL rejects a concatenation of more atoms than this as too complex."""
@@ -311,7 +311,7 @@ class _Parser:
         if char in "AZ":
             self.at += 1
             return Node(f"\\{char}", 0, 0, constraint=True, ends_text=char == "Z")
-        reference = re.compile("[1-9][0-9]*").match(self.source, self.at)
+        reference = re.compile("[1-9][0-9]{0,9}").match(self.source, self.at)
         if reference and (int(reference[0]) < 10 or int(reference[0]) <= self.groups):
             number = int(reference[0])
             if number not in self.closed or self.in_lookaround:

@@ -328,8 +328,6 @@ def array_fill_with_lower_bounds(value: Any, dims: Array | None, lower: Array | 
             "wrong number of array subscripts",
             "Low bound array has different size than dimensions array.",
         )
-    if any(size < 0 for size in dims.elements):
-        raise QueryError("array size exceeds the maximum allowed (134217727)", "54000")
     check_size(dims.elements)
     count = prod(dims.elements) if dims.elements else 0
     return Array(repeated(value, count), tuple(dims.elements), tuple(lower.elements)) if count else EMPTY

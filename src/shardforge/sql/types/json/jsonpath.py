@@ -20,7 +20,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen, in_a_row
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.text import unsupported_escape
-from shardforge.sql.types.long_numbers import DIGITS_MAX
+from shardforge.sql.types.numeric import parse_numeric
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.regex_parser import parse_regex
 from shardforge.sql.types.tokens import TokenPattern
@@ -358,7 +358,7 @@ class _Parser:
         if kind in ("string", "variable"):
             return PathNode(kind, value=value)
         if kind == "number":
-            return PathNode("number", value=_number(value))
+            return PathNode("number", value=parse_numeric(value))
         if kind == "constant":
             return PathNode(value)
         if kind == "operator" and value == "$":
@@ -463,7 +463,7 @@ class _Parser:
         if kind != "number" or not value.isdigit():
             raise self.fail()
         self.at += 1
-        return _number(value)
+        return parse_numeric(value)
 
     def subscripts(self) -> PathNode:
         if self.accept("*"):
@@ -482,15 +482,6 @@ class _Parser:
         self.subscript_depth -= 1
         self.expect("]")
         return PathNode("[]", frozen(ranges))
-
-
-def _number(text: str) -> Decimal:
-    if len(text) > DIGITS_MAX:
-        raise QueryError("value overflows numeric format", "22003")
-    value = Decimal(text)
-    exponent = value.as_tuple().exponent
-    assert isinstance(exponent, int), "the grammar has no NaN"
-    return Decimal(int(value)) if exponent > 0 else value
 
 
 def parse_path(text: str) -> JsonPath:
