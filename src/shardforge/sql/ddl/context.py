@@ -1,7 +1,8 @@
 """Defines `Ddl`, which tracks the locks, catalog changes and names of one DDL statement.
 
-Only `Ddl.apply` writes descriptors. It writes the rows for an object and its names into the session's transaction, then
-switches the session to an overlay snapshot of the catalog, so that the next step sees the change.
+`dispatch` passes a `Ddl` to each handler. Only `Ddl.apply` writes descriptors (the stored definitions of objects). It
+writes the rows for an object and its names into the session's transaction, then gives the session a private catalog
+snapshot that includes the change, so that the next step sees it.
 
 Invariant: no two transactions change the same object concurrently. A relation is locked before its descriptor is read
 for update, usually in the same mode as in PostgreSQL. Other objects are locked only just before they are changed, and
@@ -189,7 +190,10 @@ class Ddl:
         return self.store.current(self.catalog.database.name).table_by_id(table.id) is not None
 
     def writes_inside(self, table: Table) -> bool:
-        """Whether backfill must write in this transaction, whose fixed snapshot would hide separate commits."""
+        """Whether new rows and index entries must be written in this transaction, not in separate ones.
+
+        This applies to a table that the transaction created, if its fixed snapshot would hide separate commits.
+        """
         return self.transaction.kept_snapshot is not None and not self.is_committed(table)
 
     # ---- locks -----------------------------------------------------------------------------------
@@ -199,8 +203,9 @@ class Ddl:
     ) -> Object:
         """Lock a relation and return its latest descriptor. Raises: 42P01 if it was dropped; 55P03.
 
-        If another transaction changed it, the statement is retried if possible. Otherwise it fails only with `as_read`.
-        It is also retried if the user lost a role during the wait, because privileges were checked before the wait.
+        If another transaction changed the relation, the statement is retried. When a retry is no longer possible, the
+        statement continues with the new descriptor, or fails if `as_read` is set. The statement is also retried if the
+        user lost a role during the wait, because privileges were checked before the wait.
         """
         held, access = self.ctx.lock_owner.held, self.ctx.access
         read = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
@@ -219,7 +224,7 @@ class Ddl:
         return locked
 
     async def _take_turn(self, table: Table | View | Sequence, *, nowait: bool) -> None:
-        """Serialize with other DDL that runs under SHARE. Done before taking SHARE, which would block its writes."""
+        """Wait for other DDL that runs under SHARE. Call this before taking SHARE, which would block that DDL."""
         await self.store.locks.acquire(
             self.ctx.lock_owner,
             builders_key(table.id),
@@ -268,7 +273,7 @@ class Ddl:
         return found is None or self.store.is_temporary_here(found, committed)
 
     def strongest_lock(self, table: Table) -> TableLockMode:
-        """The strongest lock mode that this transaction holds on a table. It also suffices for descendants."""
+        """The strongest lock mode that this transaction holds on a table, to be used for its descendants too."""
         return modes_of(self.ctx.lock_owner.held[table.id])[-1]
 
     def admits_writers(self, table: Table) -> bool:
@@ -434,7 +439,7 @@ class Ddl:
             return
         named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)
         read = self.current(named, self._read)
-        if read is None and self.current(named) is None:  # created by the same change, or an extension's
+        if read is None and self.current(named) is None:  # created by the same change, or part of an extension
             return
         await self.acquire(named, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
         now = self.current(named)
@@ -507,7 +512,7 @@ class Ddl:
     async def mark_dropped(self, table: Table, indexes: tuple[int, ...] = ()) -> None:
         """Schedule a table's data, or only that of the given indexes, for deletion after commit."""
         self.has_applied = True
-        # Each drop gets its own marker, because one storage may lose several indexes in succession.
+        # Each drop gets its own cleanup marker, because several indexes of one table may be dropped in succession.
         key = codec.dropped_key(await self.new_oid())
         dropped = codec.Dropped(table, indexes)
         await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)

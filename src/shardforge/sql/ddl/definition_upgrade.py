@@ -1,8 +1,12 @@
 """Adds bindings to definitions stored by earlier releases.
 
-Bindings record which objects the names in a stored definition refer to
-(docs/internals/definitions.md#earlier-releases). A background job converts old definitions. Until then they are
-resolved by name, so DDL that changes a name ends by calling `keep_meanings`.
+A definition is stored SQL text, such as a view's query or a CHECK expression. Its bindings record which objects the
+names in the text refer to (docs/internals/definitions.md#earlier-releases). A holder is the catalog object that
+contains the definition.
+
+A background job finds old definitions with `unconverted` and adds their bindings with `convert`. Until then they are
+resolved by name, so a rename could change their meaning. Every DDL statement therefore ends by calling `keep_meanings`,
+which converts the affected definitions against the catalog as it was before the statement.
 """
 
 from __future__ import annotations
@@ -93,7 +97,7 @@ def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> l
 
 
 async def convert(ddl: Ddl, holder: Holder) -> list[str]:
-    """Convert an object's definitions. Those that no longer bind are left unchanged and returned."""
+    """Convert an object's definitions. Any that no longer bind stay unchanged; their descriptions are returned."""
     return await _Conversion(ddl, None).store(holder)
 
 
@@ -153,7 +157,7 @@ class _Conversion:
         self._unbound: list[str] = []
 
     async def store(self, holder: Holder) -> list[str]:
-        """Convert and store an object without blocking readers. Returns the definitions that do not bind."""
+        """Convert and store an object without blocking readers. Returns descriptions of unbindable definitions."""
         ddl, change = self._ddl, self._ddl.change(holder)
         new = self._converted(holder)
         if self._before is None and stores_bindings(ddl):

@@ -1,5 +1,9 @@
 """Dispatches each DDL statement to its handler, and rejects unsupported statements by name.
 
+A session calls `execute_ddl`, which runs the handler and then the steps that end every statement (see
+`on_current_catalog`). If a concurrent transaction changed an object that the handler had read, and the handler has
+changed nothing yet, the statement is retried on the newer catalog.
+
 To add a statement, write a function `(ddl, node) -> command tag` in this package and list it in `_STATEMENTS`.
 """
 
@@ -169,9 +173,10 @@ async def _run(ddl: Ddl, statement: Node) -> str:
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     """Execute a DDL statement in the session's transaction and return its command tag. For `text`, see `Ddl`."""
-    yield_point()  # a script may contain many statements, and each copies the catalog's indexes
+    yield_point()  # a script may have many statements, and each copies the catalog's lookup tables
     if "LockStmt" not in node and "CheckPointStmt" not in node and ctx.store.peers.others:
-        await ctx.store.catch_up()  # it may depend on objects it does not lock, such as others' temporary tables
+        # DDL may depend on objects that it does not lock, such as other sessions' temporary tables.
+        await ctx.store.catch_up()
     return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
 
 

@@ -112,7 +112,8 @@ def rewritten(
     """Rewrite a stored expression over the columns of `old` to use the column names of `new`.
 
     `change` is a `walk.rewrite` callback that updates row values after their type's fields have changed. An expression
-    with bindings adapts automatically, so for it the callback only serves to raise if a used field is being dropped.
+    with bindings adapts to new fields automatically. In that case the callback's result is discarded, and it runs only
+    so that it can reject dropping a field that the expression uses.
     """
     seen, place = environment(ddl, keep_conversions=True), ExpressionContext(old, type_oid, of_trigger)
     if change is None and ddl.changes:  # the table's parent may already have the new names
@@ -133,7 +134,8 @@ def rewritten(
 def retyped(ddl: Ddl, old: Table, new: Table, text: str) -> Node | str:
     """Return the expression to rebind after column types change.
 
-    If it uses a changed column, this is its printed form with all casts spelled out, as in PostgreSQL.
+    If the expression uses a changed column, it is printed with all casts spelled out and parsed again, as in
+    PostgreSQL. Otherwise `text` is returned.
     """
     types = {column.id: (column.type_oid, column.domain) for column in new.columns}
     if all(types[one.id] == (one.type_oid, one.domain) for one in old.columns if stored.refers_to(text, one)):
@@ -172,7 +174,10 @@ class _Bound:
 
 
 def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, frozenset[int]]:
-    """Return a CHECK's stored text and the ids of the columns for naming it. Raises: 42804 if not boolean."""
+    """Return a CHECK's stored text and the ids of the columns that determine its default name.
+
+    Raises: 42804 if the expression is not boolean.
+    """
     bound = _Bound(ddl, table, node, "check")
     _require_boolean(ddl, bound.expression, node, "CHECK")
     if not table.id and not stores_bindings(ddl):  # a domain constraint
@@ -350,7 +355,7 @@ def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, pl
 
 
 def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expression | None:
-    """Bind an expression over the table and apply an assignment cast to the column's type. None if none exists."""
+    """Bind an expression over the table and cast it to the column's type. None if there is no assignment cast."""
     shared = Shared(environment(ddl))
     scope = Scope(shared)
     ids = {c.id: tree.ColumnId(c.id) for c in table.columns}
@@ -408,7 +413,10 @@ def is_immutable(expression: tree.Expression) -> bool:
 
 
 _ANY_TEXT_CONCATENATION: Final = {2003: 1, 2004: 0}
-"""textanycat and anytextcat. PostgreSQL inlines them, so only the non-text argument's output function matters."""
+"""Maps the oids of textanycat and anytextcat to the position of their non-text argument.
+
+PostgreSQL inlines these functions, so their volatility is that of this argument's output function.
+"""
 
 
 def _inlined(call: tree.Call) -> bool:

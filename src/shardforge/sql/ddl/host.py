@@ -52,7 +52,7 @@ class DdlContext(Protocol):
     def store(self) -> CatalogStore: ...
     @property
     def workers(self) -> Workers | None:
-        """The workers for bulk work."""
+        """The pool of worker processes for index builds, rewrites and validation, if there is one."""
         ...
 
     @property

@@ -1,8 +1,11 @@
 """Defines the locks that serialize changes to a catalog object and protect references to it from DROP.
 
-All of them are table locks on the object's oid. A transaction that changes an object holds one of the `EXCLUSIVE`
-modes, or holds SHARE together with the lock on `builders_key`. A transaction that adds a reference to the object holds
-ACCESS SHARE, which blocks DROP.
+Objects of every kind are locked through the table lock manager, with their oid as the key. A transaction that changes
+an object holds one of the `EXCLUSIVE` modes. CREATE INDEX holds only SHARE, which does not conflict with itself, so it
+also locks a second key, `builders_key`. A transaction that adds a reference to the object holds ACCESS SHARE, which
+blocks DROP.
+
+`context.Ddl` takes these locks. Throughout, `held` maps each key that a transaction has locked to a bit mask of modes.
 """
 
 from __future__ import annotations
@@ -67,7 +70,10 @@ def may_change(held: dict[int, int], key: int) -> bool:
 
 
 def lock_key(kind: str, oid: int, database: int) -> int:
-    """An object's lock key. This is its oid, plus the database for built-in schemas, which every database has."""
+    """An object's lock key: its oid.
+
+    Built-in schemas have the same oid in every database, so theirs adds `database`.
+    """
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 

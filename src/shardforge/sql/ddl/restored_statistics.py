@@ -1,10 +1,10 @@
 """Implements pg_restore_relation_stats and pg_restore_attribute_stats, which load statistics from a dump.
 
-The planner uses these statistics until the table is next sampled. Values that it has no use for are validated and
-discarded: page counts, correlations, element and range statistics, and the statistics of indexes and of whole
+The planner uses these statistics until the table is next sampled. Values that the planner does not need are validated
+and discarded: page counts, correlations, element and range statistics, and the statistics of indexes and of whole
 inheritance hierarchies.
 
-An invalid value produces a warning and the result false instead of an error, so that the restore continues.
+For an invalid value, the functions send a warning and return false instead of failing, so that the restore continues.
 
 Source: PostgreSQL 18, src/backend/statistics/{relation_stats,attribute_stats,stat_utils}.c.
 """

@@ -1,7 +1,8 @@
 """Implements CREATE SEQUENCE and ALTER SEQUENCE.
 
-Changing a sequence's position inside a transaction (RESTART) switches it to a new position row (`storage_id`), so that
-a rollback restores the old position.
+A sequence's current value is stored apart from its descriptor, in a position row keyed by `storage_id`. ALTER SEQUENCE,
+including RESTART, gives the sequence a new `storage_id` and position row, so that a rollback returns to the old
+position.
 
 Source: PostgreSQL 15, src/backend/commands/sequence.c.
 """
@@ -144,7 +145,7 @@ def _owner_name(ddl: Ddl, sequence: Sequence) -> str:
 
 
 async def _position(ddl: Ddl, sequence: Sequence) -> codec.Position | None:
-    """The sequence's last used value, ignoring reserved ranges. None if it has never been used."""
+    """The sequence's last used value, not counting values reserved in advance. None if it has never been used."""
     position: Any = await ddl.store.sequences.position(sequence)
     if not position.called and position.last == sequence.start:
         return None

@@ -60,7 +60,7 @@ async def alter_database_settings(ddl: Ddl, node: Node) -> str:
 
 
 def settings_from(template: Database) -> dict[int, dict[str, str]]:
-    """Initial settings of a new database. Only the PostgreSQL version is copied: the template's views rely on it."""
+    """Return a new database's initial settings: only the PostgreSQL version, which the template's views rely on."""
     version = template.settings.get(0, {}).get(VERSION_SETTING)
     return {} if version is None else {0: {VERSION_SETTING: version}}
 
@@ -70,7 +70,8 @@ async def _set_in_database(ddl: Ddl, name: str, setting: Node, role: int, tag: s
     settings = {**database.settings, role: _changed(ddl, database.settings.get(role, {}), setting)}
     changed = replace(database, settings={role: some for role, some in settings.items() if some})
     low, high = sorted((database.postgresql_version, changed.postgresql_version))
-    # Even before the database's revision is raised.
+    # Count the version changes that can alter a function's results, so that stored values can be recognized as stale.
+    # They are counted as soon as the cluster can store the count, even before the database's `revision` is raised.
     has_records = storable_revision(ddl.store.coordinator.cluster_version)
     if has_records and any(low < change.postgresql_version <= high for change in RESULT_CHANGES):
         changed = replace(changed, version_changes=database.version_changes + 1)

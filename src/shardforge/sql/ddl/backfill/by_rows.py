@@ -1,7 +1,11 @@
 """Builds indexes and validates new constraints by scanning a table. For table rewrites, see `rewrite`.
 
+The entry points are `build_index` and the `verify_*` functions. They offer a large table to worker processes
+(`by_workers`, `checks`), and otherwise decode and process each row in this process.
+
 Normally the table is locked against writers, and a scan sees the latest committed rows plus the transaction's own
-writes. Alternatively, the caller passes another transaction (`reading`), whose snapshot is scanned.
+writes. Alternatively, the caller passes another transaction (`reading`), whose snapshot is scanned. Rows are returned
+in the table's newest layout, that is, with its current list of stored columns.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c, catalog/index.c.
 """
@@ -154,7 +158,11 @@ def index_builder(ddl: Ddl, table: Table) -> Viewer:
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
-    """A marker that deletes one index's entries, but not its constraint's guard keys (see `deferrable_keys`)."""
+    """Build a cleanup marker that schedules one index's entries for deletion.
+
+    The marker excludes the guard keys, which writers lock to serialize their checks of a deferrable or exclusion
+    constraint (see `deferrable_keys`).
+    """
     unguarded = replace(index, deferrable=False, exclusion=())
     indexes = tuple(unguarded if one.id == index.id else one for one in table.indexes)
     return codec.Dropped(replace(table, indexes=indexes), (index.number,))
@@ -177,7 +185,7 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     await writer.finish()
     if ddl.transaction.kept_snapshot is not None and index.unique:
         ddl.transaction.built_indexes += (_has_key(IndexSpace(table, index)),)
-    if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # its snapshot may see rows the index lacks
+    if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # an older snapshot may see unindexed rows
         ddl.store.note_unseen([index.id])
     await ddl.put(table)
     if index.deferrable and not index.exclusion:
@@ -238,11 +246,13 @@ async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> No
 
 
 async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
-    """Run `test` on the rows that may violate a rule: all of a small table, or those that workers flag in a
-    large one.
+    """Run `test` on every row that may violate a rule.
+
+    For a small table, these are all rows. For a large table, workers scan the rows and pass on the suspect ones.
     """
     tested, is_chosen = 0, False
-    first_rows = ddl.ctx.bulk.threshold("check") // 200  # estimating the table's size costs as much as these rows
+    # Test this many rows before considering workers, because estimating the table's size costs about as much.
+    first_rows = ddl.ctx.bulk.threshold("check") // 200
     async with aclosing(scan_rows(ddl, table)) as chunks:
         async for chunk in chunks:
             if not is_chosen and tested >= first_rows:
@@ -324,7 +334,7 @@ async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
 
 
 async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
-    """Validate the NOT NULL and CHECK constraints of a virtual column whose values changed. No rewrite does so."""
+    """Validate the NOT NULL and CHECK constraints of a virtual column, whose values change without a rewrite."""
     if column.not_null and (not column.not_null_constraint or column.not_null_constraint.validated):
         await verify_not_null(ddl, table, column)
     for check in checks_over(table, {column.id}):

@@ -1,7 +1,14 @@
 """Uses worker processes (`sql.bulk`) to copy a table's rows into new storage or into a new index.
 
-Workers read copies of the shards (`sql.bulk.sources`), so this process does not decode any rows. `source_of` decides
-whether to use workers for a table, and `_drive` runs one worker over its share of the rows.
+`copy_by_files` serves table rewrites and CREATE INDEX, and `fill_by_files` serves CREATE INDEX CONCURRENTLY:
+
+1. `source_of` picks a read timestamp and decides whether the table is large enough for workers.
+2. `parts_of` splits the table's key range into one part per worker.
+3. `_drive` runs each worker over its part. The worker reads copies of the shards (`sql.bulk.sources`), so this process
+   does not decode the rows.
+4. The worker writes the new keys to sorted files, which the shards ingest.
+
+If workers cannot be used, both functions return False and the caller processes the rows one by one.
 """
 
 from __future__ import annotations
@@ -36,7 +43,7 @@ from shardforge.storage.estimation import cuts_of_span
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, Transaction
 
-INTERRUPTIBLE = False  # it assumes that the shard map changes only while it awaits
+INTERRUPTIBLE = False  # this module assumes that the shard map changes only during an await
 
 TERMS_A_ROW: Final = 10
 """Weight of a row in the size estimate for an inverted index, which has one entry per term."""
@@ -79,7 +86,7 @@ async def source_of(
         chooser.choose(kind, exact=False)
         return None
     timestamp = await (coordinator.oracle.next() if reading is None else reading.read_timestamp())
-    # So the estimate includes large commits.
+    # Close the timestamp in the table's shards and wait for that, so that the size estimate includes large commits.
     await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     least, spare = chooser.threshold(kind), 1 if ddl.ctx.workers is None else ddl.ctx.workers.spare
     rows = await rows_in(ddl, table, least=least, enough=max(least, ROWS_A_WORKER * spare))
@@ -235,8 +242,8 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
     """Use workers to backfill an index while other transactions write to the table and the index.
 
     The work is split into runs. Each run reads the rows at one timestamp and ingests their entries at that same
-    timestamp, so later writes supersede them. A run in progress blocks readers that follow versions in timestamp order,
-    so it must not wait for a user-defined function.
+    timestamp, so later writes supersede them. A run in progress blocks readers that consume changes in timestamp order.
+    Workers are therefore not used if the index calls a user-defined function, which might block.
 
     Returns False if the caller must fall back to the row-by-row path.
     """
@@ -260,7 +267,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 async def _fill_run(
     ddl: Ddl, source: Source, spans: Sequence[Bounds], questions: WorkerEvaluator, progress: IndexProgress
 ) -> bytes:
-    """Execute one run at a new timestamp. Raises: RefusedError, DuplicateKeyError."""
+    """Backfill one run at a new timestamp and return the resume key. Raises: RefusedError, DuplicateKeyError."""
     entries = IndexSpace(source.table, questions.indexes[0]).whole()
     async with await source.workers.take() as work, moment(ddl.store.coordinator, entries) as now:
 
@@ -274,13 +281,15 @@ async def _fill_run(
 async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
     if space.place() is None:
         return sum([count async for count in reading.count(space.whole())])
-    return sum([len(chunk) async for chunk in reading.scan_index(space)])  # its spans also contain other tables
+    # The index's spans also contain keys of other tables.
+    return sum([len(chunk) async for chunk in reading.scan_index(space)])
 
 
 async def _all_have_entries(ddl: Ddl, source: Source, index: Index) -> bool:
-    """Whether a concurrently built unique index has an entry for every row. Duplicate keys would share one.
+    """Whether a concurrently built unique index has an entry for every row. Rows with equal keys share an entry.
 
-    First waits for current writers: one that checked a key before its entry was backfilled may not have committed yet.
+    First waits for the current writers, because a writer may have checked a key before that key was backfilled and not
+    have committed yet.
     """
     table = source.table
     await ddl.outlast_writers(table)

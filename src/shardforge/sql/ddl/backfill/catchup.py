@@ -1,5 +1,8 @@
 """Applies the changes that commit during an online table rewrite to the new copy.
 
+`rewrite` first copies a snapshot of the table, then calls `catch_up` repeatedly with a feed of the row changes
+committed since.
+
 Each change deletes the keys of the old row version from the copy and writes those of the new version. Multiple changes
 to one row are coalesced. The old row is read from the copy instead of being recomputed, because a volatile default
 would produce a different value.

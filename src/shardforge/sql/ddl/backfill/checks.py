@@ -1,5 +1,9 @@
 """Uses worker processes to validate a constraint against a table's rows (see `sql.bulk.checking`).
 
+The constraint is given as a `Rule`: a condition, a partition bound or a foreign key. Workers scan the table and send
+back the suspects, which are the rows that they cannot prove valid. This process then tests only those rows, and raises
+the error for a violation.
+
 Workers read at the snapshot of the transaction that would otherwise scan the rows. A table and the table that it
 references are therefore seen at the same timestamp, even while other transactions write to both.
 """
@@ -44,7 +48,7 @@ async def verify_by_files(ddl: Ddl, table: Table, typed: Table, reading: Transac
     `typed` is the table with the column types that the rule expects, which a rewrite may have changed. Returns False if
     the caller must fall back to the row-by-row path.
     """
-    # A volatile one must run per row.
+    # A volatile expression must be evaluated once per row, which rules out workers.
     exact = isinstance(rule, Referenced) or not any(map(is_volatile, rule.expressions))
     source = await source_of(ddl, "check", table, reading, exact=exact)
     if source is None:

@@ -1,11 +1,13 @@
 """Rewrites all rows of a table into new storage, either under an exclusive lock or online.
 
-An online rewrite starts under a lock that excludes only other DDL. It copies a snapshot of the rows, then applies the
-changes committed since in rounds until few remain. It then takes the exclusive lock for the last round and the
-descriptor update.
+An online rewrite runs while clients write to the table:
+
+1. Under a lock that excludes only other DDL, copy a snapshot of the rows.
+2. Apply the changes committed since the snapshot (`catchup`). Repeat until a round finds only a few.
+3. Take the exclusive lock, apply the last changes, and point the table's descriptor to the new storage.
 
 The changes are read from row versions by `txn.feed`, which protects them from garbage collection, so writers do no
-extra work. If the rewrite fails, its cleanup marker (see `writer`) remains and the new rows are removed.
+extra work. A cleanup marker (see `writer`) schedules the new rows for deletion in case the rewrite fails.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from shardforge.txn.feeds.feed import Feed
 ROWS_UNDER_THE_LOCK: Final = limits.declare(__name__, "ROWS_UNDER_THE_LOCK", 1000, small=2)
 """Tables up to this size are rewritten under the exclusive lock, which is faster than one online round."""
 BATCH_BESIDE_WRITERS: Final = limits.declare(__name__, "BATCH_BESIDE_WRITERS", 500, small=3)
-"""Rows and index entries per commit of an online rewrite. Preparing and applying one blocks the event loop."""
+"""Rows and index entries per commit of an online rewrite. Each such batch blocks the event loop."""
 LAST_ROUND_CHANGES: Final = limits.declare(__name__, "LAST_ROUND_CHANGES", 200, small=2)
 ROUNDS_MAX: Final = 20
 """Limit on catch-up rounds, in case writers produce changes as fast as they are applied."""
@@ -41,9 +43,10 @@ async def rewrite(
 ) -> Table:
     """Write every row of `old` into new storage in the layout of `new`, with all its indexes.
 
-    `columns` computes each column of the new layout from an old row. None means a new row number. The new row key must
-    be deterministic unless the table is already locked exclusively. Constraints on the `changed` columns are validated
-    again, some of them at the end of the statement (`verification`). Raises: 23505, 23502, 23514.
+    `columns` has one function per stored column of `new`, which computes that column from an old row. None instead of a
+    function allocates a hidden row number. The new row key must be deterministic unless the table is already locked
+    exclusively. Constraints on the `changed` columns are validated again, some of them at the end of the statement
+    (`verification`). Raises: 23505, 23502, 23514.
     """
     new = replace(
         new,

@@ -1,7 +1,8 @@
-"""Converts a table's rows for a rewrite, which may change their layout, primary key and shard key.
+"""Converts a table's rows for a rewrite, which may change their stored columns, primary key and shard key.
 
-Each column of the new layout is a function of the old row. The new row's key must be deterministic, so that catch-up
-can find the row again. Its other values may differ on each evaluation (`random()`, `nextval`).
+`rewrite` builds a `RowConverter` and passes it to `copy` for the existing rows, and to `catchup` for concurrent writes.
+Each stored column of the new table is a function of the old row. The new row's key must be deterministic, so that
+`catchup` can find the row again. Its other values may differ on each evaluation (`random()`, `nextval`).
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTable).
 """
@@ -53,21 +54,22 @@ class RowConverter:
     def __init__(
         self, ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
     ) -> None:
-        """`columns` computes each column of the new layout from an old row. None means a new row number.
+        """`columns` has one function per stored column of `new`, which computes that column from an old row.
 
-        CHECK constraints on the `changed` columns are validated.
+        None instead of a function allocates a row number, the hidden key of a table without a primary key. CHECK
+        constraints on the `changed` columns are validated.
         """
         self.old, self.new = old, new
         self.rows = rows = row_writer(ddl, new)
         self.decode = row_codec(old).decode
         """Decodes a stored row of the old table."""
         self.numbered = columns.index(None) if None in columns else -1
-        """Position of the newly allocated row number, which differs on each conversion, or -1."""
+        """The position of the column that gets a new row number on each conversion, or -1 if there is none."""
         self.is_plain = all(column is None or isinstance(column, CopiedColumn) for column in columns)
         """Whether the new rows only carry over values from the old rows."""
         self._ddl = ddl
         checks = checks_over(new, changed)
-        # Any expression may run user code, even if its text calls none, for example through a domain's CHECK.
+        # Assume that every expression runs user code: even one without calls may, for example through a domain's CHECK.
         self._runs_owners_code = ddl.owner != new.owner and (bool(checks) or any(one.texts for one in new.indexes))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]

@@ -1,7 +1,7 @@
 """Revalidates the cross-row constraints on columns whose values a DDL statement has changed.
 
-A rewrite validates NOT NULL, CHECK and immediate unique constraints as it copies each row (`conversion`), and records
-the changed columns in `Ddl.changed_columns`. The remaining constraints are validated here at the end of the statement,
+A rewrite validates NOT NULL, CHECK and immediate unique constraints as it copies each row (`row_conversion`), and
+records the changed columns in `Ddl.changed_columns`. The other constraints are validated here at statement end,
 because only then do all partitions and both sides of a foreign key have their new values.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables).

@@ -32,7 +32,7 @@ class WorkerEvaluator:
     """Starts workers on a set of indexes of one table, and answers their evaluation requests."""
 
     def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:
-        """`numbers` holds the key numbers of the indexes. Empty means all of them, including the rows themselves."""
+        """`numbers` selects indexes by `Index.number`. If it is empty, all indexes and the rows are built."""
         self._numbers = numbers
         self._ddl = ddl
         self._table = table

@@ -1,15 +1,17 @@
 """Writes the new keys of a DDL statement in bulk: the entries of a new index or the rows of a rewritten table.
 
-Fewer than `BATCH` keys are written in the DDL's own transaction. Larger amounts are committed in separate batches,
-after a cleanup marker that schedules them for deletion. Only the DDL's commit removes the marker, so a rollback or
-crash leaves no permanent garbage.
+Fewer than `BATCH` keys are written in the DDL's own transaction. Larger amounts take three steps:
+
+1. Commit a cleanup marker, a catalog row that schedules the new keys for deletion.
+2. Commit the keys in batches, each in its own transaction.
+3. Delete the marker in the DDL's transaction. After a rollback or crash the marker remains, and the keys are deleted.
 
 No other statement can access the keys before the DDL commits, so they are written without locks or reads. Duplicates
 across batches are detected by counting: two rows with the same key leave fewer keys than were written.
 
 A transaction with a fixed snapshot would not see separately committed batches. Such a transaction therefore writes all
-keys itself for a table that it created, and for any rewrite once its snapshot has been taken. It streams them like any
-other large write.
+keys itself for a table that it created, and for any rewrite once its snapshot has been taken. It streams them to the
+shards like any other large write.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from shardforge.txn.bulk.ingest import ingest
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
-INTERRUPTIBLE = False  # it assumes that the shard map changes only while it awaits
+INTERRUPTIBLE = False  # this module assumes that the shard map changes only during an await
 
 BATCH: Final = limits.declare(__name__, "BATCH", 2000, small=3)
 
@@ -131,9 +133,9 @@ class BulkWriter:
         return key
 
     async def _write_inside(self) -> None:
-        """Write in the DDL's transaction.
+        """Write the buffered pairs in the DDL's own transaction.
 
-        Unique keys are locked, or its later statements would consider them unused.
+        Unique keys are locked first. Otherwise later statements of the transaction would consider them unused.
         """
         transaction = self._ddl.transaction
         if await transaction.lock_new(self._pending_unique) is not None:

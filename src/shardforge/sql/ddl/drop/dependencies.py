@@ -258,7 +258,10 @@ class Dependents:
             self._of_relation(child)
 
     def _wholes(self, table: Table) -> Iterator[Table]:
-        """Yield the table and its surviving partitioned ancestors, since foreign keys to those also reference it."""
+        """Yield the table and its surviving partitioned ancestors.
+
+        A foreign key to an ancestor references the table.
+        """
         found: Table | None = table
         while found is not None:
             yield found
@@ -424,7 +427,7 @@ class Dependents:
         self._users_of_type(own, users, because)
 
     def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
-        """Add the dependents of a type. `own` is its oid and that of its multirange; `users` are relations using it."""
+        """Add the dependents of a type. `own` has the oids of the type and its multirange; `users` use the type."""
         used = own[0]
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:

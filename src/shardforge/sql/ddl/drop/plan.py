@@ -59,11 +59,17 @@ class DropPlan:
     members: dict[int, OperatorFamily] = field(default_factory=dict)
     """The families that lose an operator or a support function, by the member's oid."""
     row_filters: dict[int, tuple[Publication, int]] = field(default_factory=dict)
-    """(publication, table oid) for each table unpublished because of its row filter, by the entry's oid."""
+    """(publication, table oid) for each table that leaves a publication because its row filter uses a dropped object.
+
+    The key is the oid of the table's entry in the publication.
+    """
     hashed: dict[int, tuple[str, str]] = field(default_factory=dict)
     """Descriptions of (table, function) for each table hash-partitioned by a dropped function, by table oid."""
     parts: dict[tuple[int, int], str] = field(default_factory=dict)
-    """Descriptions of the operators, constraints and attributes that the caller removes itself, by (oid, column)."""
+    """Operators, constraints and attributes that the caller removes itself; the plan only drops their dependents.
+
+    Maps (oid, column number or 0) to the description used in messages.
+    """
 
     def descriptors(self) -> Iterator[Descriptor]:
         """Yield the objects that are dropped entirely."""

@@ -55,7 +55,7 @@ class ReverseIndex:
         return self._relations(oids, _in_relation)
 
     def users(self, oids: Iterable[int]) -> list[Table | View]:
-        """The tables and views that reference any of the oids in a way that `_of_tables` covers."""
+        """The tables and views that use any of the oids as a type, in a default, or as a foreign key target."""
         return self._relations(oids, _of_tables)
 
     def tables(self, oids: Iterable[int]) -> list[Table]:
@@ -104,9 +104,7 @@ class ReverseIndex:
         return [row for bindings in every if bindings is not None for row in bindings.rows if row.oid == oid]
 
     def signatures(self, *types: int) -> list[Routine]:
-        """The routines that take or return any of the types, or whose parameter defaults reference one of
-        these oids.
-        """
+        """The routines that reference any of the oids as a parameter type, a result type or in a parameter default."""
         return self._catalog.routines_referring(types, _in_signature)
 
     def bodies(self, *oids: int) -> list[Routine]:

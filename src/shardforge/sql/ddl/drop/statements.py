@@ -1,4 +1,11 @@
-"""Executes DROP statements: resolves the names, locks the objects and their dependents, and removes them.
+"""Executes DROP statements.
+
+`drop` resolves the names into a `DropPlan`, the set of objects to remove. `carry_out` then takes these steps:
+
+1. Lock the named objects.
+2. Add their dependents to the plan (`dependencies`), and fail under RESTRICT if there are any.
+3. Lock the dependents, and the surviving tables that lose a column, constraint or other part.
+4. Remove the objects, and schedule their data for deletion after commit.
 
 Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelations).
 """
@@ -257,7 +264,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     for routine in list(plan.routines.values()):
         plan.routines[routine.id] = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)
     for relation in list(plan.relations.values()):
-        for whole in _partitioned_above(ddl, [relation]):  # parent first: its holder may lock the partition next
+        # Lock the parent first: a transaction that holds its lock may lock the partition next.
+        for whole in _partitioned_above(ddl, [relation]):
             await ddl.lock_exclusively(whole)
         plan.relations[relation.id] = await ddl.lock_exclusively(relation)
     for named in list(plan.types.values()):

@@ -39,7 +39,7 @@ async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
 
 
 async def include_in_dumps(ddl: Ddl, oid: int, condition: str) -> None:
-    """pg_extension_config_dump. Raises: 0A000 outside a script, 42P01, 55000."""
+    """Mark a table for pg_extension_config_dump(). Raises: 0A000 outside a script, 42P01, 55000."""
     extension, relation = ddl.catalog.extensions.get(ddl.ctx.installing), ddl.catalog.relation_by_id(oid)
     if extension is None:
         message = "pg_extension_config_dump() can only be called from an SQL script executed by CREATE EXTENSION"
@@ -105,7 +105,7 @@ async def _find(ddl: Ddl, kind: str, target: Node) -> object:
 
 
 async def _locked(ddl: Ddl, found: object) -> Member:
-    """Check that the user owns an object, and lock it so that no one else can drop it or add it to an extension."""
+    """Check that the user owns an object, and lock it against a concurrent DROP or ALTER EXTENSION ... ADD."""
     if not isinstance(found, Member) or (oid_of(found) < FIRST_USER_OID and oid_of(found) != PUBLIC_SCHEMA):
         raise unsupported("ALTER EXTENSION with a built-in object")
     stored: Descriptor

@@ -1,4 +1,8 @@
-"""Checks that only an extension's own script drops its members, and that the script adopts no other object."""
+"""Protects the members of an extension, which are the objects that belong to it.
+
+DROP calls `check_droppable`, so that a member is dropped only with its extension or by that extension's script. CREATE
+calls `check_reusable`, so that a script cannot take over an existing object that is not a member.
+"""
 
 from __future__ import annotations
 

@@ -136,7 +136,10 @@ async def update_extension(ddl: Ddl, node: Node) -> str:
 
 
 async def _schema(ddl: Ddl, name: str, control: Control, request: _Request) -> Schema:
-    """Choose a new extension's schema. One named by the control file is created if missing, but is not a member."""
+    """Choose a new extension's schema.
+
+    If the control file names a schema that does not exist, the schema is created but does not become a member.
+    """
     named = None if request.schema is None else ddl.catalog.schema_for_lookup(request.schema, ddl.search_path)
     if control.schema is None:
         return named or ddl.catalog.creation_schema(ddl.search_path)
@@ -176,7 +179,9 @@ async def _run(ddl: Ddl, extension: Extension, package: Package, script: Script,
     extension = find_extension(ddl, name)
     known = members.objects_by_oid(ddl.catalog, (*extension.members, *(one.oid for one in extension.privileges)))
     if temporary := {oid for oid, one in known.items() if members.is_temporary(ddl.catalog, one)}:
-        await _put(ddl, members.without(extension, temporary))  # or ending the session would drop the extension
+        # Remove temporary objects from the members. Otherwise the end of the session would drop the extension with
+        # them.
+        await _put(ddl, members.without(extension, temporary))
     return find_extension(ddl, name)
 
 

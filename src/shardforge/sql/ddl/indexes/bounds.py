@@ -21,7 +21,7 @@ from shardforge.sql.types.collation.orders import is_current, recorded, unrecord
 async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
     """Return the partitions with their bounds re-encoded in the collations of `table`.
 
-    Raises: 42P17 if one is empty.
+    Raises: 42P17 if a partition's range becomes empty.
     """
     found = []
     for partition in partitions_of(ddl.catalog, table):

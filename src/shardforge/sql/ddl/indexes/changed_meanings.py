@@ -1,7 +1,8 @@
 """Rebuilds the indexes whose expressions changed meaning because of a DDL statement.
 
 An expression depends on the defaults of the function parameters that it omits, and on the columns of the row values
-that it builds. When these change, PostgreSQL keeps the old entries, which corrupts its index.
+that it builds. When these change, PostgreSQL keeps the old entries, which corrupts its index. Here, `dispatch` calls
+`refresh_indexes` at the end of every DDL statement to find such indexes and rebuild them.
 """
 
 from __future__ import annotations

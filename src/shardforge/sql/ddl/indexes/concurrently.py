@@ -15,6 +15,9 @@ so that none changes while its entry is written. Large tables are backfilled by 
 
 If a step fails, the index remains invalid and has to be dropped.
 
+The session builds an index by calling `declare`, `start_writing` and `complete` in this order. It drops an index by
+calling `retire` until that returns True.
+
 Source: PostgreSQL 15, chapter "CREATE INDEX" (Building Indexes Concurrently); Rae et al., "Online, Asynchronous Schema
 Change in F1", section 3.2.
 """
@@ -75,7 +78,7 @@ async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
 
 
 async def declare(ddl: Ddl, node: Node) -> IndexId | None:
-    """The first step of CREATE INDEX CONCURRENTLY. Returns None if IF NOT EXISTS skips the index."""
+    """Add the index in the delete_only state and return its id, or None if IF NOT EXISTS skips it."""
     defined = await define_index(ddl, node, BESIDE_WRITERS)
     if defined is None:
         return None

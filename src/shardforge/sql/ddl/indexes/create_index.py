@@ -54,7 +54,7 @@ async def create_index(ddl: Ddl, node: Node) -> str:
         before = ddl.catalog.table_by_id(defined[0].id)
         await build_index(ddl, *defined)
         if before is not None and before.partitions and node["relation"].get("inh"):
-            from shardforge.sql.ddl.tables.partitions import pass_on  # circular: it also defines indexes
+            from shardforge.sql.ddl.tables.partitions import pass_on  # that module imports this one
 
             await pass_on(ddl, before)
     return "CREATE INDEX"
@@ -124,7 +124,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
 
 
 def check_kept(index: Index) -> None:
-    """Raise 0A000 unless all columns support the same structure, either inverted or ordered."""
+    """Raise 0A000 unless the index's columns all fit an inverted index or all fit an ordered one."""
     for part in index.columns:
         if not index.inverted:
             build.require_order(part.type_oid, index.method)
@@ -149,8 +149,8 @@ def index_part(
 ) -> IndexColumn:
     """Build an index column from an IndexElem.
 
-    With `may_cast`, a column with another type's operator class becomes a cast expression. `places_rows` means that it
-    is part of a partition key, so its sort order affects results.
+    With `may_cast`, a column with another type's operator class becomes a cast expression. `places_rows` means that the
+    column is part of a partition key, so its sort order determines which partition a row goes to.
     """
     descending = node.get("ordering") == "SORTBY_DESC"
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")

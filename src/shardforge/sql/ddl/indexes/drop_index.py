@@ -30,7 +30,7 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
         await release_unique(ddl, table, index, f"index {index.name}", cascade=cascade)
         await remove_index(ddl, table, index)
         if table.partitions:
-            from shardforge.sql.ddl.tables.partitions import pass_on  # circular: it also removes indexes
+            from shardforge.sql.ddl.tables.partitions import pass_on  # that module imports this one
 
             await pass_on(ddl, table)
 

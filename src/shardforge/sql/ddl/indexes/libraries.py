@@ -1,9 +1,10 @@
-"""Detects and records which ICU library produced a table's collation keys, if its descriptor has no digest.
+"""Detects which ICU library produced a table's collation keys, and records it in the table's descriptor.
 
-The collation rule version does not identify the library: ICU 72 and 73 share one, yet their keys for `@` differ. So
-every installed library with that version is tried. A library matches an index if it reproduces exactly the stored
-entries from all rows. Sampling would miss a single row with a rare character, or the few entries that an earlier
-release wrote after the library had changed.
+A library is identified by a digest, which older descriptors lack. They have only the collation rule version, and that
+is ambiguous: ICU 72 and 73 share a version, yet their keys for `@` differ. So `record_libraries` tries every installed
+library with that version. A library matches an index if it reproduces exactly the stored entries from all rows.
+Sampling would miss a single row with a rare character, or the few entries that an earlier release wrote after the
+library had changed.
 
 Rows and entries are read at one snapshot, so writers in other processes are not blocked.
 """
@@ -58,7 +59,7 @@ async def record_libraries(ddl: Ddl, known: Table) -> Table:
 def _with_digests[Part: IndexColumn | PartitionColumn](
     parts: tuple[Part, ...], orders: list[str]
 ) -> Iterator[tuple[Part, ...]]:
-    """Yield the columns once for each library that could have produced keys in `orders`, with its digests."""
+    """Yield one copy of the columns per library that could have produced their keys, with that library's digests."""
     tried: list[list[str]] = []
     for library in icu.libraries():
         digests = [

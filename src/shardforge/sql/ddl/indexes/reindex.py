@@ -129,7 +129,8 @@ def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iter
         if not concurrently and (has_older_bounds(table) or has_stale_key(ddl.catalog, table)):
             yield IndexId(table.id, table.indexes[0].id)
         for index in table.indexes if table.partitioning is None else ():
-            if concurrently and index.state != "public":  # or each failed attempt would double the leftovers
+            # Skip invalid indexes. Otherwise each failed attempt would double the number of leftover ones.
+            if concurrently and index.state != "public":
                 name = f"{schema_of(ddl, table).name}.{index.name}"
                 ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
             elif _is_rebuilt(ddl, table, index, concurrently=concurrently):
@@ -149,7 +150,10 @@ def _with_parts(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> 
 
 
 async def reindex(ddl: Ddl, node: Node) -> str:
-    """Execute a REINDEX in the current transaction. `session.commands.concurrently` runs other forms. Raises: 25001."""
+    """Execute a REINDEX in the current transaction.
+
+    Raises: 25001 for the forms that need several transactions, which `session.commands.concurrently` runs.
+    """
     found = plan(ddl, node)
     if found.apart:
         raise TransactionError(f"{found.apart} cannot run inside a transaction block", "25001")
@@ -218,7 +222,10 @@ async def declare_twin(ddl: Ddl, one: IndexId, *, in_background: bool = False) -
 
 
 async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
-    """Swap the entries of an index and its twin. The twin maintains the old entries while queries may read them."""
+    """Swap the entries of an index and its twin.
+
+    The twin gets the old entries and stays write_only, because running queries may still read them.
+    """
     found, built = await locked(ddl, one), await locked(ddl, twin_id)
     if found is None or built is None or built[1].state != "public":
         return

@@ -1,8 +1,9 @@
 """Updates stale index keys and generated columns without blocking writers (docs/internals/semantics.md).
 
 Stored values are stale if a function or encoding that produced them now gives different results. Each step here runs in
-its own transaction. A stale index is rebuilt with the steps of REINDEX CONCURRENTLY. A table is rewritten only if some
-row would change, because a rewrite invalidates its feeds and older snapshots.
+its own transaction. A stale index is rebuilt with the steps of REINDEX CONCURRENTLY: a second index (the twin) is
+built, and the two swap their entries. A table is rewritten only if some row would change, because a rewrite invalidates
+the table's changefeeds and older snapshots.
 """
 
 from __future__ import annotations
@@ -76,13 +77,16 @@ async def renew_primary_key(ddl: Ddl, known: Table) -> None:
 
 
 async def fill_and_exchange(ddl: Ddl, index: IndexId, twin: IndexId) -> None:
-    """Backfill a twin and swap it in, so that no dump or backup sees a valid twin. Raises: 23505, 23P01."""
+    """Backfill a twin and swap its entries with those of the index. Raises: 23505, 23P01.
+
+    Both happen in one transaction, so that no dump or backup sees the twin as a valid index.
+    """
     if await locked(ddl, index) is None:  # the twin must not keep enforcing a dropped constraint
         return
     await complete(ddl, twin)
     found = await locked(ddl, twin)
-    if found is not None and found[1].guarded:  # its entries do not prevent conflicts
-        await ddl.outlast_writers(found[0])  # they may have run their checks before the backfill
+    if found is not None and found[1].guarded:  # a deferrable or exclusion index accepts conflicting entries
+        await ddl.outlast_writers(found[0])  # writers may have run their checks before the backfill
         await (verify_exclusion if found[1].exclusion else verify_distinct)(ddl, *found)
     await exchange(ddl, index, twin)
 
@@ -96,7 +100,10 @@ async def _has_row(ddl: Ddl, table: Table, test: _Test, reading: Transaction | N
 
 
 async def _will_have_row(ddl: Ddl, table: Table, test: _Test) -> bool:
-    """Like `_has_row`, but includes concurrent writes. If it returns False, the table is now locked exclusively."""
+    """Whether any row satisfies `test`, including rows that are written during the scan.
+
+    If the result is False, the table is left locked exclusively, so that no such row can appear.
+    """
     coordinator, decode = ddl.store.coordinator, row_codec(table).decode
     feed = await Feed.open(coordinator, IndexSpace(table, table.indexes[0]), ddl.ctx.execution.spill)
 

@@ -1,4 +1,8 @@
-"""Collects and formats the results of checking a constraint or index."""
+"""Collects and formats the results of `cluster verify --constraints`.
+
+Each check gets a `Subject` for its constraint or index and reports violations to it. The subject groups them into one
+`Finding` per kind of problem, with a count and the first few keys.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Compares the stored entries of an index with the entries computed from the table's rows."""
+"""Compares the stored entries of an index with the entries computed from the table's rows.
+
+Both sets are first compared by checksum. If they differ, they are sorted together by key to find the missing entries,
+the stray entries (which no row produces), and the wrong entries (which point to another row).
+"""
 
 from __future__ import annotations
 

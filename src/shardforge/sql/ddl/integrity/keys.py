@@ -59,7 +59,11 @@ async def check_unique(subject: Subject, index: Index) -> None:
 
 
 async def check_exclusion(subject: Subject, index: Index) -> None:
-    """Count rows whose removal would satisfy the constraint. Each is compared with earlier rows that may overlap it."""
+    """Count the rows that conflict with an earlier row under an exclusion constraint.
+
+    Rows are sorted, and each is compared only with the earlier rows that may overlap it. Removing the counted rows
+    would satisfy the constraint.
+    """
     ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
     writer = index_writer(ddl, table, index)
     comparison, sweep = Comparison(writer), _Sweep(index, context)

@@ -21,7 +21,7 @@ from shardforge.sql.types.registry import format_type
 
 
 def hash_slot(own: OperatorClass) -> tuple[str, int, int, int]:
-    """The slot in which a family holds the seeded hash function for a class's type."""
+    """The (kind, number, left type, right type) under which a family lists the seeded hash function of a class."""
     return "function", 2, own.type_oid, own.type_oid
 
 

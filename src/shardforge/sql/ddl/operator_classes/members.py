@@ -92,7 +92,10 @@ def number_of(method: str, item: Node) -> int:
 
 
 async def read_members(ddl: Ddl, method: str, items: Sequence[Node], class_type: int = 0) -> list[FamilyMember]:
-    """Build new members and lock their operators and functions against DROP. `class_type` replaces omitted types."""
+    """Build family members from the items, and lock their operators and functions against DROP.
+
+    `class_type` is used where an item omits its types.
+    """
     members: list[FamilyMember] = []
     for item in items:
         kind = KINDS[item["itemtype"]]

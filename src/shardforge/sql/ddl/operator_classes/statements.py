@@ -102,7 +102,10 @@ def _shown(kind: str, number: int, left: int, right: int) -> str:
 
 
 def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list[OperatorClass]) -> OperatorFamily:
-    """Add members to a family. A class depends on the operators and function 1 that take its type on both sides."""
+    """Return the family with the new members added.
+
+    An operator or support function 1 whose operands both have a class's type is recorded as required by that class.
+    """
     members = list(family.members)
     for member in new:
         if any(other.slot == member.slot for other in family.members):

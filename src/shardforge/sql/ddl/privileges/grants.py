@@ -1,5 +1,8 @@
 """Implements GRANT and REVOKE of privileges on objects and columns.
 
+`grant` resolves and locks each target, computes its new access control list (ACL) with `acl`, and stores its
+descriptor. Privileges are written as PostgreSQL's ACL letters, such as `r` for SELECT, and role id 0 means PUBLIC.
+
 Superusers and owners grant on behalf of the owner. Other roles can grant only what they hold WITH GRANT OPTION.
 
 Source: PostgreSQL 15, src/backend/catalog/aclchk.c (ExecuteGrantStmt, restrict_and_check_grant).
@@ -131,7 +134,7 @@ def change_of(ddl: Ddl, node: Node) -> Change:
 
 
 def all_privileges(ddl: Ddl, kind: str, change: Change, owner: int) -> str:
-    """The letters of ALL PRIVILEGES. An owner's REVOKE includes MAINTAIN even in versions that hide it."""
+    """The letters of ALL PRIVILEGES. An owner's REVOKE includes MAINTAIN even in PostgreSQL versions without it."""
     as_owner = ddl.ctx.access is None or owner in ddl.ctx.access.roles
     known = ddl.catalog.database.postgresql_version >= MAINTAIN_SINCE
     return all_rights(kind) if known or (as_owner and not change.adds) else OWNER_RIGHTS[kind]
@@ -287,7 +290,7 @@ def _change_columns(
         wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
     for name, letters in columns.items():
         if name not in by_name and name in SYSTEM_COLUMNS and isinstance(found, Table):
-            raise unsupported(f'a privilege on system column "{name}"')  # they are derived from other columns
+            raise unsupported(f'a privilege on system column "{name}"')  # system columns are derived from other columns
         if name not in by_name:
             raise QueryError(f'column "{name}" of relation "{found.name}" does not exist', "42703")
         wanted[by_name[name]] = wanted.get(by_name[name], "") + letters

@@ -1,7 +1,8 @@
 """Implements GRANT and REVOKE of role memberships, with the options ADMIN, INHERIT and SET.
 
 A PostgreSQL 16 dump may grant the same role to a member twice, from two grantors and with different options. GRANTED BY
-distinguishes such grants. A statement without it applies to all of them, so a REVOKE leaves no privileges behind.
+selects one of these grants. A statement without GRANTED BY applies to all of them, so a REVOKE leaves no privileges
+behind.
 
 The exception is the ADMIN-only grant that a role's creator receives. The creator can join and leave the role without
 losing that grant.
@@ -36,7 +37,7 @@ class MembershipChange(NamedTuple):
     """New values for fields of `Membership`. A REVOKE without options removes the membership."""
     grantor: str = ""
     administrator: str = ""
-    """The current user, if only its ADMIN option authorizes the statement."""
+    """The name of the current user, if that user relies on the ADMIN option to run the statement. Otherwise empty."""
 
     def means(self, grant: Membership) -> bool:
         """Whether the statement applies to this grant."""
@@ -120,7 +121,11 @@ def _changed(grants: list[Membership], new: Membership, change: MembershipChange
 
 
 def with_grants(member: Role, group: int, grants: Sequence[Membership]) -> Role:
-    """Replace a member's grants of one role. Grants that PostgreSQL 15 can express use the original stored form."""
+    """Return the member with its grants of the role `group` replaced.
+
+    Grants that PostgreSQL 15 can express are stored in `member_of` and `admin_of` alone. Others also go in
+    `memberships`.
+    """
     groups = tuple(oid for oid in member.member_of if oid != group)
     admins = tuple(oid for oid in member.admin_of if oid != group)
     others = tuple(grant for grant in member.memberships if grant.role != group)

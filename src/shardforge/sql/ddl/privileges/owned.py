@@ -59,7 +59,7 @@ def _roles_in_routine(known: Known) -> set[int]:
 
 
 def _roles_in_type(found: UserType) -> set[int]:
-    """A separate function, because the catalog caches one reverse index per function and types need their own."""
+    """Same as `_roles_in`. The catalog caches one reverse index per function, and types need a separate index."""
     return _roles_in(found)
 
 
@@ -149,7 +149,8 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             plan.add(found)
     for known, operator in ddl.catalog.routines.operators():
         if operator.owner in roles:
-            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that uses it locks its function
+            # DDL that uses an operator locks the operator's function.
+            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)
             plan.parts[operator.oid, 0] = describe_operator(ddl.catalog, operator, ddl.search_path)
     await leave_operators(ddl, roles, None)  # first, because they depend on their functions
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
@@ -187,7 +188,7 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
 
 
 def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
-    """Remove the roles from a table's policies. A policy left without roles is dropped, or it would apply to all."""
+    """Yield a table's policies without the roles. A policy that loses all its roles is dropped: none means PUBLIC."""
     for policy in table.policies:
         left = tuple(role for role in policy.roles if role not in roles)
         if left or not policy.roles:

@@ -1,7 +1,8 @@
 """Checks the privileges needed to create, change and drop objects, and assigns new objects their initial ACL.
 
-Every descriptor change goes through `check`. Statements with their own rules (GRANT, DROP, TRUNCATE, CREATE TRIGGER)
-first check the objects that they name, and then write under `Ddl.permitted`.
+`Ddl.apply` calls `check` and `with_rights` for every descriptor change. Statements with their own rules (GRANT, DROP,
+TRUNCATE, CREATE TRIGGER) first check the objects that they name, and then write under `Ddl.permitted`, which skips
+`check`.
 
 Source: PostgreSQL 15, src/backend/catalog/aclchk.c; the reference pages of the SQL commands.
 """
@@ -141,7 +142,8 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
         return new
     if old is None:
         return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
-    if new.acl is None and old.acl is not None:  # the statement rewrote its new object from a copy without the ACL
+    # The statement is storing its new object again, from a copy that was made before the ACL was filled in.
+    if new.acl is None and old.acl is not None:
         new = replace(new, acl=old.acl)
     if old.owner == new.owner:
         return new

@@ -1,9 +1,9 @@
 """Checks what a role with CREATEROLE may do to other roles.
 
 In PostgreSQL 15, such a role manages all roles except superusers. From version 16, it needs the ADMIN option on each
-role and can grant only the attributes that it has itself. Roles are cluster-wide but the PostgreSQL version is set per
-database, so each role records which semantics it was given. Otherwise it could gain privileges by connecting to another
-database.
+role and can grant only the attributes that it has itself. Roles are cluster-wide, but the PostgreSQL version is set per
+database. Each role therefore records which of the two rules applied when it received CREATEROLE
+(`Role.needs_admin_option`). Otherwise it could gain privileges by connecting to another database.
 
 Source: PostgreSQL 15 and 18, src/backend/commands/user.c.
 """

@@ -197,9 +197,9 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
 
 
 def _refuse_beside_stored_acls(ddl: Ddl) -> None:
-    """Reject a rename if any column stores aclitem values.
+    """Reject a role rename if any column stores aclitem values.
 
-    These refer to roles by name, so they would keep the old name, which a later role could take.
+    An aclitem refers to roles by name, so stored values would keep the old name, which a later role could take.
     """
     for database in ddl.store.databases():
         catalog = ddl.catalog if database.id == ddl.database_id else ddl.store.current(database.name)
@@ -217,7 +217,7 @@ def _stored_types(found: object) -> set[int]:
 
 
 def _field_types(found: UserType) -> set[int]:
-    """A separate function, because the catalog caches one reverse index per function and types need their own."""
+    """Same as `_stored_types`. The catalog caches one reverse index per function, and types need a separate index."""
     return _stored_types(found)
 
 

@@ -1,12 +1,18 @@
 """Rejects the commit of a transaction whose row changes logical decoding would report incorrectly.
 
-Row versions do not record which statement wrote them, so the decoder interprets all of a transaction's changes to one
-table storage with a single catalog snapshot. A transaction that runs DDL therefore records how each table was published
-at the time of each write. At commit, one rule is checked: every publication must send those changes exactly as it would
-have at that time, and must not send them if it did not include the table then.
+Row versions do not record which statement wrote them. The logical decoder therefore uses a single catalog snapshot for
+all of a transaction's changes to one table storage (the keys that hold a table's rows until TRUNCATE or a rewrite
+replaces them). This goes wrong if the transaction both changes rows and alters how they are published.
+
+After each DDL statement, `storages` adds events to the transaction's `History`. They record how each written table was
+published at the time of the write, which is called its `Route`. At commit, `check_history` checks one rule: every
+publication must send those changes exactly as it would have at that time, and must not send them if it did not include
+the table then.
 
 There are two exemptions, which subscribers need in order to stay in sync. A table that the transaction created is sent
 in full. A partition that is detached and then reattached is treated as if it had never been detached.
+
+The journal mentioned below holds the changes that row versions cannot show (`catalog.replication.journal`).
 """
 
 from __future__ import annotations
@@ -82,9 +88,9 @@ class _Names(NamedTuple):
     """Event: a statement altered a table after its rows were changed."""
 
     former: dict[int, str]
-    """The names under which its renamed columns are sent, by column number."""
+    """The former names of the table's renamed columns, by column number. The changes are sent under these names."""
     are_ambiguous: bool
-    """Whether another column now has one of these names."""
+    """Whether another column now has one of the `former` names."""
 
 
 _Event = _Write | Retirement | Departure | _Names
@@ -141,7 +147,8 @@ def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog:
         first, final = before.route(oid), after.route(oid)
         if not alters_publication and final is not None and altered.isdisjoint(final.schemas):
             continue  # any difference was caused by another transaction
-        for name in after.coverages | before.coverages:  # a dropped one's consumers still receive this commit
+        # Include dropped publications, whose consumers still receive this commit.
+        for name in after.coverages | before.coverages:
             if _is_misreported(name, events, first, final, committed):
                 table = catalog.table_by_id(oid) or committed.table_by_id(oid)
                 which = f'table "{table.name}"' if table else "a dropped table"
@@ -173,7 +180,7 @@ def _is_misreported(
         sent = last_routes.get(then.storage, then).sending.get(name)
         if then.storage == followed:
             sent = sent or initial
-        elif not then.sending and (write.needs_steps or not is_away):  # no steps are journaled for it
+        elif not then.sending and (write.needs_steps or not is_away):  # the journal has no entries for this write
             sent = None
         if not (_is_sent_alike(wanted, sent, committed) if wanted and sent else wanted is sent):
             return True
@@ -188,16 +195,18 @@ def _has_departed(name: str, events: Iterable[_Event], final: Route | None) -> b
 
 
 def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -> bool:
-    """Whether both settings send the same rows and values to the same table and columns."""
+    """Whether `old` and `new` send the same rows and values to the same table and columns."""
     if old.shown.id != new.shown.id or (set(old.publication.actions) ^ set(new.publication.actions)) - {"truncate"}:
         return False
-    is_same_entry = old.listed and new.listed and old.listed.oid == new.listed.oid  # RENAME COLUMN rewrites a filter
+    # Do not compare the row filters of the same entry, because RENAME COLUMN changes a filter's text.
+    is_same_entry = old.listed and new.listed and old.listed.oid == new.listed.oid
     if not is_same_entry and len({one.listed.condition if one.listed else None for one in (old, new)}) > 1:
         return False
     known = committed.table_by_id(old.shown.id)
     if known is None:
         return True
-    # Added and dropped columns are harmless. An unknown name stops a subscriber, but a reused one corrupts its rows.
+    # Added and dropped columns are harmless. An unknown column name only stops a subscriber, but a name that moved to
+    # another column would corrupt the subscriber's rows.
     kept = set.intersection(*({column.id for column in sent_columns(one)} for one in (known, old.shown, new.shown)))
     before, after = _column_names(old), _column_names(new)
     owners = {name: attnum for attnum, name in before.items()}

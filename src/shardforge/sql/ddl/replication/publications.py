@@ -110,9 +110,9 @@ def _check_partitioned(ddl: Ddl, publication: Publication) -> None:
 
 
 async def _named(ddl: Ddl, items: Iterable[Node], for_superusers: str | None) -> _Named:
-    """Resolve and lock the tables and schemas.
+    """Resolve and lock the tables and schemas that a statement lists.
 
-    If `for_superusers` is given, naming a schema requires a superuser, and it describes the action for the error.
+    If `for_superusers` is not None, only a superuser may list a schema, and the string names the action in the error.
     """
     tables: dict[int, tuple[Table, Node]] = {}
     schemas: dict[int, Schema] = {}

@@ -2,7 +2,12 @@
 
 A storage is the set of keys that holds a table's rows; TRUNCATE, a rewrite or a bulk load replaces it. The logical
 decoder follows the storages that were published before a transaction, and sees only the catalogs before and after it.
-The journal entries (`catalog.replication.journal`) describe the intermediate storages and definitions.
+The intermediate storages and definitions are described by journal entries (`catalog.replication.journal`), which commit
+with the transaction.
+
+`note_storages` runs after each DDL statement and writes the entries for that statement. `finish_journal` runs just
+before the commit. It adds the catalog changes that those entries refer to, and rejects a transaction that cannot be
+decoded correctly.
 """
 
 from __future__ import annotations
@@ -131,7 +136,11 @@ def _grouping(table: Table) -> tuple[object, ...]:
 
 
 def _is_numbered(change: Change) -> bool:
-    """Whether a change is counted. Only an extension's last change is listed, so counting it would shift the others."""
+    """Whether a catalog change counts in the numbering of `Definition` entries.
+
+    Changes to extensions do not. A transaction keeps only an extension's last change, so counting them would renumber
+    the changes in between.
+    """
     return change.kind != "extension"
 
 
@@ -139,13 +148,13 @@ async def finish_journal(ddl: Ddl) -> None:
     """Complete the journal entries of a transaction with DDL, just before it commits.
 
     Raises: 55000 or 40001 if it rewrote a published table without a journal entry, so that changes could be lost; 0A000
-    if the decoder would misreport its changes (`earlier_changes`).
+    if the decoder would misreport its changes (`publication_history`).
     """
     transaction, catalog = ddl.transaction, ddl.catalog
     if transaction.definitions_needed:
         write_entries(transaction, catalog.database.id, list(_definitions(ddl)))
     committed = ddl.store.current(catalog.database.name)
-    if not publications(catalog):  # it may have dropped the last one
+    if not publications(catalog):  # the transaction may have dropped the last publication
         check_history(transaction, committed, catalog)
         return
     before, now = Publications(committed), Publications(catalog)

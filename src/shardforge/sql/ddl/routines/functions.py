@@ -93,7 +93,8 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
         )
-    # Omit a built-in implicit cast, as PostgreSQL does not show it. A call applies it, as for any argument.
+    # Do not store a built-in implicit cast, because PostgreSQL does not show one. Each call applies the cast to the
+    # default, as it does to any argument.
     is_built_in = (bound.type, type_oid) not in ddl.catalog.routines.casts
     is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
     if not stores_bindings(ddl):

@@ -1,6 +1,7 @@
 """Implements CREATE, ALTER and DROP OPERATOR.
 
-An operator is an alias for a function, and is stored in that function's descriptor.
+An operator is an alias for a function. It has no descriptor of its own and is stored in that function's descriptor. A
+built-in function gets a descriptor for this purpose (`carrier`).
 
 Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
 """
@@ -99,7 +100,7 @@ def _operand(ddl: Ddl, node: Node) -> int:
 
 
 def carrier(ddl: Ddl, oid: int) -> Routine:
-    """The descriptor of a built-in function, which exists only to store the operators and casts that call it."""
+    """Return a descriptor for a built-in function. It is stored only to hold the operators and casts that call it."""
     row, known = pgdata.proc_by_oid(oid), ddl.catalog.routines.stored(oid)
     assert row is not None, "the function is built in"
     parameters = tuple(Parameter("", kind) for kind in row.proargtypes)

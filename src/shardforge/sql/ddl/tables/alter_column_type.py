@@ -99,12 +99,14 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         placed = {part.column_id for part in table.indexes[0].columns}
         is_numbered = new.indexes[0].id != table.indexes[0].id
         if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
-            await ddl.lock_exclusively(table)  # catch-up could not recompute a row's new key
+            # An online rewrite must recompute a row's new key to apply concurrent changes, which is impossible here.
+            await ddl.lock_exclusively(table)
         values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
         new = await rewrite_columns(ddl, table, new, values)
     await retext_statistics(ddl, table, new)
     for column in columns.values():
-        _check_unused(ddl, table, column.old)  # one may have been added before the exclusive lock
+        # Check again: a dependent definition may have been added before the exclusive lock was taken.
+        _check_unused(ddl, table, column.old)
         if column.new.virtual:
             await verify_virtual(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
@@ -279,7 +281,9 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
         after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
     else:
         column_id, text, type_oid = expressions.index_key(ddl, new, retyped(ddl, old, new, before.expression))
-        if column_id:  # the cast is now redundant, but the entries are stored as those of an expression
+        # The expression is now a bare column because its cast is redundant. Keep it an expression, to match the
+        # entries.
+        if column_id:
             text, _ = expressions.counted(ddl, new, parse_expression(quote_identifier(column_of(new, column_id).name)))
         after = replace(before, expression=text, type_oid=type_oid)
     if after.type_oid != before.type_oid:
@@ -297,7 +301,7 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
 
 
 def _with_new_keys(ddl: Ddl, table: Table, changed: set[int]) -> Table:
-    """Give the table's indexes their current key encodings. Raises: 0A000 for a collation that one cannot use."""
+    """Give the table's indexes the current key encodings. Raises: 0A000 if an index cannot use its collation."""
     table = replace(table, indexes=tuple(renewed(ddl, table, index) for index in table.indexes))
     for index in table.indexes:
         if not changed.isdisjoint(columns_of_index(table, index)):
@@ -320,5 +324,5 @@ def _check_pattern_classes(index: Index) -> None:
 def _check_foreign_keys(ddl: Ddl, new: Table, attnums: set[int]) -> None:
     """Raise 42804 if the columns of a foreign key from or to these columns are no longer comparable."""
     for source, key in foreign_keys_over(ddl, new, attnums):
-        if not key.parent:  # partitions may not be converted yet, and their parent has the same key
+        if not key.parent:  # skip partitions: they may not be converted yet, and the parent has the same key
             build.check_key_columns(ddl, source, key, new if key.target == new.id else ddl.existing_table(key.target))

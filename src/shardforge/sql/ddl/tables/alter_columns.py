@@ -1,8 +1,9 @@
 """Implements the ALTER TABLE commands that add and drop columns and change their defaults and identities.
 
-Dropping a column or adding one with a constant default changes only the descriptor: a new row layout is added, and
-older rows read the column's `missing` value. A volatile default, an identity, a stored generated column or a type
-change rewrites the table.
+Dropping a column or adding one with a constant default changes only the descriptor. The table gets a new row layout
+(the list of columns that new rows store). Older rows keep their layout, and for an added column they return the default
+saved in `Column.missing`. A volatile default, an identity, a stored generated column or a type change rewrites the
+table.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
 """
@@ -167,7 +168,8 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
     what = "desired object(s)" if along else what
     await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
-    for extension in plan.extensions.values():  # the error rolls back the drop, which included the extension's tables
+    # Fail if the drop cascaded to an extension. The error rolls back the drop, which included the extension's tables.
+    for extension in plan.extensions.values():
         raise QueryError(f"cannot drop {what} because extension {extension.name} requires it", "2BP01")
     return ddl.existing_table(table.id)
 

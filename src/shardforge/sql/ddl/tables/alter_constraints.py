@@ -57,7 +57,7 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
-    """Return the table with a new CHECK. If it already inherits the same one, that becomes local as well."""
+    """Return the table with a new CHECK. If the table inherits the same CHECK, mark that one as local instead."""
     for place, own in enumerate(table.checks):
         if own.name == wanted.name and not check_descent(table, own).local:
             table = await build.restate_check(ddl, table, wanted)
@@ -73,7 +73,7 @@ async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
 async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition) -> Table:
     """Add a foreign key and, unless it is NOT VALID, validate the existing rows."""
     extras = build.Extras()
-    await build.add_foreign_key(ddl, table, wanted, extras)  # checks names before locking
+    await build.add_foreign_key(ddl, table, wanted, extras)  # a dry run, to validate the names before locking
     for target in extras.targets.values():
         await keep_referenced(ddl, target)
     extras = build.Extras()

@@ -56,9 +56,9 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
 
 
 async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
-    """Execute SET or RESET (...). Setting either shard_key or sharding replaces the other.
+    """Execute SET or RESET (...). The options shard_key and sharding exclude each other: setting one removes the other.
 
-    If neither remains, the table gets the configured default sharding.
+    If RESET leaves neither, the table gets the configured default sharding.
     """
     options = changed_options(table.options, command)
     named = _PLACING & named_options(command)

@@ -1,7 +1,8 @@
 """Executes the commands of ALTER TABLE, and those that ALTER INDEX, VIEW and SEQUENCE share with it.
 
-Commands run one at a time in PostgreSQL's pass order, with drops first and new constraints after the column changes.
-Each works on the descriptor that the previous one produced.
+`alter_table` locks the table and runs its commands one at a time in PostgreSQL's pass order, with drops first and new
+constraints after the column changes. Each command works on the descriptor that the previous one produced. The commands
+are then repeated on the table's partitions or inheritance children.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATController and its passes).
 """
@@ -59,6 +60,7 @@ async def _nothing(ddl: Ddl, table: Table, command: Node) -> Table:
     return table
 
 
+# Maps each command to (the pass in which it runs, its handler).
 _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_DropColumn": (0, columns.drop_column),
     "AT_DropConstraint": (0, drop_constraint),
@@ -102,7 +104,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
 _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
-"""Commands that may rewrite the table online. If they do not, they take the exclusive lock themselves."""
+"""Commands that may rewrite the table while writers continue. Otherwise they take the exclusive lock themselves."""
 
 _CHANGING_VALUES: Final = ("AT_AlterColumnType", "AT_SetExpression")
 
@@ -131,7 +133,7 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     await check_commands(ddl, found, commands, only=only)
     tag = await _alter(ddl, node)
     if commands[0]["subtype"] in ("AT_AttachPartition", "AT_DetachPartition"):
-        return tag  # it is the only command, and other partitions need no lock
+        return tag  # ATTACH and DETACH never have further commands, and other partitions need no lock
     now = ddl.catalog.table_by_id(found.id)
     if now is not None and now.partitioning is not None:
         if only:  # partitions lose the parent's dropped keys, but do not get its new ones
@@ -184,7 +186,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
         await before_detaching(ddl, found, commands[0])
     table = await ddl.lock(found, mode)
     await refuse_in_use(ddl, table, "ALTER TABLE", with_partitions=bool(node["relation"].get("inh")))
-    if has_children(table) and not has_children(found):  # it gained children, which the commands must also alter
+    # The table gained children during the wait. Retry, so that they are altered too.
+    if has_children(table) and not has_children(found):
         raise OutdatedError
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     late = read_by_using(commands)
@@ -196,7 +199,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
             table = await _change_owner(ddl, table, command)
         else:
             table = await _COMMANDS[command["subtype"]][1](ddl, table, command)
-        if table.policies or table.rules:  # they track column names, so reload the descriptor
+        if table.policies or table.rules:  # policies and rules track column names, so reload the descriptor
             table = ddl.catalog.table_by_id(table.id) or table
         if command["subtype"] in ("AT_AddColumn", "AT_AddConstraint"):
             table = await not_null.store_names(ddl, table)
@@ -231,9 +234,10 @@ def _pass(command: Node) -> int:
 
 
 async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
-    """Whether to rewrite online. The table must be large, and the command the only work of its transaction.
+    """Whether to rewrite the table online, that is, without blocking writers.
 
-    Concurrent writers would not see a transaction block's uncommitted changes.
+    The table must be large. The command must also be the only work of its transaction, because concurrent writers would
+    not see a transaction block's uncommitted changes.
     """
     if len(commands) > 1 or commands[0]["subtype"] not in _REWRITING or not ddl.alone:
         return False

@@ -1,5 +1,9 @@
 """Implements CREATE TABLE, and creates the target table of CREATE TABLE AS and SELECT INTO.
 
+`create_table` collects the clauses into a `Definition`, including those that come from a parent, a type or LIKE. It
+then builds the table's descriptor (`table_builder`), stores it with its sequences, and registers the table with its
+parents.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (DefineRelation), src/backend/parser/parse_utilcmd.c.
 """
 
@@ -205,7 +209,8 @@ async def _build(
 
 async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
     for target in extras.targets.values():
-        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)  # its descriptor is written back
+        # We store the target's descriptor as we read it, so it must be unchanged.
+        await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)
     await ddl.put(*extras.sequences, table, *extras.targets.values())
 
 

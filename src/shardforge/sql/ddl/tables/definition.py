@@ -392,7 +392,7 @@ class _Constraints:
 
 
 def read_not_null(node: Node, column: str | None = None) -> NotNullDefinition:
-    """A NOT NULL of the table, or of `column`."""
+    """Parse a NOT NULL constraint. `column` is given if the constraint is part of that column's definition."""
     valid, no_inherit = not node.get("skip_validation"), bool(node.get("is_no_inherit"))
     name = column or strings(node["keys"])[0]
     return NotNullDefinition(name, node.get("conname"), valid, no_inherit, of_column=column is not None)

@@ -25,7 +25,8 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
         raise unsupported(f'dropping shard_key column "{column.name}"')
     await drop_statistics_with(ddl, table, column)
     await unpublish(ddl, naming_column(ddl, table, column), (table.id,))
-    for index in sorted(build.public_indexes(table), key=lambda one: one.primary):  # primary last: it rebuilds the rest
+    # Drop the primary key last, because that rewrites the table and rebuilds all remaining indexes.
+    for index in sorted(build.public_indexes(table), key=lambda one: one.primary):
         if index_uses(table, index, column.id):
             if index.primary:
                 table = await drop_key(ddl, table, index)

@@ -1,6 +1,10 @@
 """Propagates ALTER TABLE through an inheritance hierarchy, and implements INHERIT and NO INHERIT.
 
-A child loses a column or CHECK once no parent has it, unless the child also defines it locally.
+`alter_with_descendants` locks the hierarchy and alters the named table first. It then passes added and dropped columns
+and CHECKs down level by level, and runs the other inheritable commands once on each descendant.
+
+For each column and CHECK, a child records a `Descent`: how many parents it is inherited from, and whether it is also
+defined locally. A child loses a column or CHECK once no parent has it, unless it is local.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepCmd, ATExecAddColumn, ATExecDropColumn,
 ATAddCheckConstraint, ATExecDropConstraint, ATExecAddInherit, ATExecDropInherit).
@@ -58,7 +62,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     mode = lock_mode(commands)
     before = await ddl.lock(found, mode) if has_children(found) else found
     for descendant, _ in () if only else descendants(ddl.catalog, before):
-        await ddl.lock(descendant, mode)  # lock all before any change: it may gain a child concurrently
+        await ddl.lock(descendant, mode)  # lock all before any change: one may gain a child concurrently
     tag = await alter(ddl, {**node, "cmds": [{"AlterTableCmd": {**command, "only": only}} for command in commands]})
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
@@ -81,7 +85,7 @@ def _not_null_by_key(commands: list[Node]) -> list[Node]:
 
 
 def _concerns(table: Table, command: Node) -> bool:
-    """Whether a command applies to a descendant. VALIDATE CONSTRAINT does only for a CHECK: keys are not inherited."""
+    """Whether a command applies to a descendant. VALIDATE CONSTRAINT applies only if it names an inherited CHECK."""
     validated = command["subtype"] == "AT_ValidateConstraint"
     return not validated or any(check.name == command["name"] for check in table.checks)
 

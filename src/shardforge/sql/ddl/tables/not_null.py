@@ -66,7 +66,7 @@ def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
 
 
 def goes_down(before: Table, command: Node) -> bool:
-    """Whether such a command applies to a table's descendants. `before` is the table before the statement."""
+    """Whether a command from `by_column` also applies to descendants. `before` is the table before the statement."""
     column = build.column_named(before, command["name"])
     kept_to_itself = column is not None and column.not_null and not column.passes_not_null
     return command["subtype"] == SET_INHERIT or not kept_to_itself
@@ -98,7 +98,10 @@ def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition],
 
 
 def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -> Table:
-    """Record the derived names of a table's NOT NULLs, if they are named, so that later changes cannot alter them."""
+    """Return the table with the default names of its NOT NULLs stored, so that later changes cannot alter them.
+
+    Does nothing in PostgreSQL versions that do not name every NOT NULL constraint.
+    """
     for one in not_nulls(ddl.catalog, table, parents) if names_all_not_nulls(ddl.catalog) else ():
         if one.column.not_null_constraint is None:
             table = _with(table, one.column, one.stored())

@@ -183,7 +183,7 @@ async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
 
 
 async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
-    """Execute DETACH PARTITION [CONCURRENTLY | FINALIZE]. The table keeps everything except its cloned triggers."""
+    """Execute DETACH PARTITION [CONCURRENTLY | FINALIZE]. The partition loses only its cloned triggers."""
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
@@ -201,7 +201,7 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     kept = tuple(oid for oid in table.partitions if oid != partition.id)
     table = replace(table, partitions=kept, version=table.version + 1)
     await ddl.put(table, alone)
-    await pass_on(ddl, partition)  # its own partitions lose those triggers too
+    await pass_on(ddl, partition)  # sub-partitions lose the cloned triggers too
     await _check_referring(ddl, table, partition)
     return table
 

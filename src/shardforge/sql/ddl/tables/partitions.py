@@ -145,7 +145,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
     if clash is not None:
         raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     for part in siblings:
-        if part.bound is not None and part.bound.default:  # its range of values shrinks
+        if part.bound is not None and part.bound.default:  # the default partition loses the new partition's values
             await lock_whole(ddl, part)
     return bound
 
@@ -361,7 +361,10 @@ async def pass_on_losses(ddl: Ddl, before: Table) -> None:
 
 
 async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
-    """Bring a partition in line with its parent. `before` is the parent as last propagated, or None for a new one."""
+    """Update a partition's copies of its parent's checks, indexes, foreign keys and triggers.
+
+    `before` is the parent as it was last propagated, or None if the partition has just been created or attached.
+    """
     start = partition
     for index in () if before is None else before.indexes:
         if index.name and all(index.id != kept.id for kept in table.indexes):
@@ -399,7 +402,7 @@ async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
 
 
 async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
-    """Give a partition a CHECK of its parent. `joins` means that it is new and its CHECKs were already compared."""
+    """Give a partition a CHECK of its parent. `joins` marks a new partition, whose CHECKs were already compared."""
     if check.name in partition.constraint_names():
         if not joins:
             build.merge_check(ddl, partition, check)

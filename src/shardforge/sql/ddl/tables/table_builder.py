@@ -115,7 +115,7 @@ def require_valid_not_null(table: Table, column: Column) -> None:
 
 
 def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
-    """The layout of rows written from now on."""
+    """The (column id, type oid) pairs that rows written from now on will store."""
     return tuple((c.id, c.type_oid) for c in table.columns if not c.dropped)
 
 
@@ -406,7 +406,10 @@ async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
 
 
 async def restate_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
-    """Merge a local CHECK with the inherited one of that name. It may enforce one that the parents do not."""
+    """Merge a local CHECK with the inherited one of that name.
+
+    The local one may be ENFORCED when the parent's is not.
+    """
     other = await new_check(ddl, table, wanted)
     own = next(check for check in table.checks if check.name == other.name)
     if own.enforced and not other.enforced:

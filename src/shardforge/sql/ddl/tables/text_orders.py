@@ -1,7 +1,11 @@
 """Fills in the descriptor fields that record how a table's keys and stored expression results were produced.
 
-The main one is the collation order of text, for both keys and stored expressions. The others are the revision of the
-key encoding and the `Semantics` of the functions used, from which stale keys and values are detected later.
+Stored keys and values stay valid only while they would be computed the same way again. DDL that creates or rebuilds an
+index, a generated column or a partition key therefore records three things, from which stale data is detected later:
+
+- The order: the collation order of text, with a digest of the ICU library that implements it.
+- The key revision: the release whose key encoding was used.
+- The `Semantics`: the release and PostgreSQL version whose function results were used.
 """
 
 from __future__ import annotations
@@ -51,7 +55,11 @@ def with_key_revision(ddl: Ddl, part: IndexColumn) -> IndexColumn:
 
 
 def with_new_row_keys(ddl: Ddl, table: Table, primary: Index) -> Index:
-    """Mark a primary index with the current key encoding. A row number records it for a shard key outside the index."""
+    """Mark a primary index with the current key encoding.
+
+    If only a shard key outside the index is affected, the revision is recorded on the index's last column, which is the
+    hidden row number.
+    """
     primary = replace(primary, columns=tuple(with_key_revision(ddl, part) for part in primary.columns))
     if not has_older_row_keys(replace(table, indexes=(primary,))):
         return primary
@@ -105,7 +113,10 @@ def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
 
 
 def _has_loose_field(ddl: Ddl, types: Iterable[int]) -> bool:
-    """Whether any of these row types contains a nondeterministic collation at any depth. Keys compare rows bytewise."""
+    """Whether any of these row types has a field with a nondeterministic collation, at any depth.
+
+    Keys compare row values bytewise, so they cannot honor that collation.
+    """
     rows = [ddl.catalog.row_type(oid & ~1) for oid in types if oid in RECORD_OIDS]
     fields = [field for row in rows if row is not None for field in fields_of(row)]
     return any(is_nondeterministic(field.collation) or _has_loose_field(ddl, (field.type_oid,)) for field in fields)
@@ -124,7 +135,7 @@ def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
 
 
 def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
-    """Return an index with the orders, grouping and library that its entries get when they are written now."""
+    """Return an index with the fields that describe its entries set as for a fresh build on this node."""
     if not index.name:
         return with_new_row_keys(ddl, table, index)
     grouped = _place_to_group(ddl, table, index)
@@ -159,7 +170,10 @@ def _wants_sorted_terms(ddl: Ddl, index: Index, part: IndexColumn) -> bool:
 
 
 def with_placement(table: Table, index: Index) -> Index:
-    """Mark an index as `scattered` if strings that it considers equal may be different shard keys."""
+    """Set `scattered`, which distributes an index's entries by their own hash instead of by the shard key.
+
+    This is needed if the index considers two different shard keys equal.
+    """
     return replace(index, scattered=is_misplaced(table, replace(index, scattered=False)))
 
 

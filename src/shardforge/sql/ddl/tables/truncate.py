@@ -1,7 +1,7 @@
-"""Implements TRUNCATE, which gives each table a new, empty storage. The old rows are deleted after commit.
+"""Implements TRUNCATE, which gives each table a new, empty storage, that is, a new key range for its rows.
 
-A table with no stored data is left unchanged, so its cached plans stay valid. This matters because application test
-suites truncate all tables after each test.
+The old rows are deleted after commit. A table with no stored data is left unchanged, so its cached plans stay valid.
+This matters because application test suites truncate all tables after each test.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
 """
@@ -87,7 +87,8 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
     waiting = list(tables.values())
     while waiting:
         target = waiting.pop(0)
-        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]  # keys to ancestors also reference it
+        # A foreign key to a partitioned ancestor also references the table.
+        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]
         for oid in dict.fromkeys(oid for table in above if table is not None for oid in table.referenced_by):
             other = ddl.catalog.table_by_id(oid)
             if other is None or oid in tables:
@@ -117,8 +118,9 @@ async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
     if any(published(ddl.catalog, one, table) is not None for one in publications(ddl.catalog)):
         return False  # a subscriber may have its own rows
     try:
-        # Old versions count, because an older snapshot may see them. Only the scan waits for in-flight commits. Check
-        # all indexes, because after a recovery an entry may exist without its row.
+        # Old row versions count as data, because an older snapshot may see them. `has_rows` is needed as well, because
+        # only a scan waits for in-flight commits. Check all indexes, because after a recovery an entry may exist
+        # without its row.
         stored = await amount_in(coordinator, sorted({span for one in spaces for span in one.storage()}), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
     except StorageError, ConsensusError, NoLeaderError:  # truncating works without the table's shards

@@ -1,8 +1,9 @@
 """Updates the objects that use a row type when its fields change.
 
-The row type may be a composite type or that of a table or view. Each stored value records its own fields, so tables
-that contain such values are rewritten under exclusive locks. Their defaults, checks and index expressions are adapted
-to the new fields. The change is rejected if one of them references a dropped field.
+The row type may be a composite type or that of a table or view. DDL wraps its change of the fields in `values_follow`.
+Each stored value records its own fields, so tables that contain such values are rewritten under exclusive locks. Their
+defaults, checks and index expressions are adapted to the new fields. The change is rejected if one of these expressions
+references a dropped field.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (find_composite_type_dependencies).
 """

@@ -32,9 +32,9 @@ _TEXTIN: Final = 46
 
 
 def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
-    """Resolve the source and target types, keeping domains.
+    """Resolve the source and target types. A domain stays a domain instead of becoming its base type.
 
-    Values carry base types, so a domain's cast is never used.
+    Values always have the base type, so a cast from or to a domain is never used.
     """
     source, target = type_name(ddl, first["TypeName"]), type_name(ddl, second["TypeName"])
     return source.domain or source.oid, target.domain or target.oid

@@ -106,7 +106,10 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
 
 
 def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> int:
-    """Choose an unused attribute number. A type forgets dropped attributes, but definitions may still record them."""
+    """Choose a number for a new attribute.
+
+    The type does not record its dropped attributes, but stored definitions may, so their numbers are avoided too.
+    """
     known = (number for row in ReverseIndex(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
     return max((*known, *(column.id for column in (*found.columns, *columns))), default=0) + 1
 

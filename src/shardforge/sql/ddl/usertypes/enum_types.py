@@ -120,10 +120,10 @@ def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:
 
 
 def _check_published(ddl: Ddl, enum: Enum, renamed: EnumLabel) -> None:
-    """Raise 0A000 if subscribers would misread a value that this transaction has written.
+    """Raise 0A000 if reusing a label would make subscribers misread a value that this transaction has written.
 
-    Changes are sent with the labels as of commit. An unknown label stops a subscriber, but a reused one corrupts its
-    data.
+    Changes are sent with the labels as of commit. An unknown label only stops a subscriber, but a label that moved to
+    another value corrupts the subscriber's data.
     """
     committed = ddl.store.current(ddl.catalog.database.name).enum_by_id(enum.id)
     if committed is None or not any(one.name == renamed.name and one.id != renamed.id for one in committed.labels):

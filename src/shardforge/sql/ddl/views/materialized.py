@@ -38,10 +38,10 @@ from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.plan.changes import ChangePlanner
 
 COMPUTED: Final = "computed"
-"""A marker field for a RangeVar.
+"""The name of an extra field that marks a RangeVar in the statement that fills a materialized view.
 
-As a source, the RangeVar then means the result of a materialized view's query. As a target, it means a table that the
-same statement created or emptied, so filling it needs no INSERT privilege.
+A marked source means the result of the view's query, not its stored rows. A marked target is a table that the same
+statement created or emptied, so filling it needs no INSERT privilege.
 """
 
 

@@ -1,4 +1,8 @@
-"""Converts the query of a view, materialized view or policy to the form that the catalog stores."""
+"""Converts the query of a view, materialized view or policy to the form that the catalog stores.
+
+That form is a `View` with the query's text, its bindings (the objects that the names in the text resolved to), and the
+lists of objects that it depends on.
+"""
 
 from __future__ import annotations
 

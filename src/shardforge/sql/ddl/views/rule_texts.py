@@ -1,5 +1,8 @@
 """Converts the condition and actions of a rule to the form that the catalog stores.
 
+Each is stored as text, with bindings that record the objects that its names resolved to. To bind it, references to
+`old` and `new` are redirected to a placeholder subquery that has the relation's columns.
+
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformRuleStmt).
 """
 
@@ -48,7 +51,7 @@ def with_texts(
 ) -> Rule:
     """Bind and validate a condition and actions, and return the rule with their stored texts and bindings."""
     recording = Recording(dataclasses.replace(environment, text=""))
-    recording.definition.columns(relation)  # RETURNING matches them by position
+    recording.definition.columns(relation)  # record the columns, which RETURNING matches by position
     where = None if condition is None else deparse_expression(_part(recording, relation, rule.event, condition))
     texts = tuple(deparse_statement(_part(recording, relation, rule.event, action)) for action in actions)
     uses = recording.uses()
