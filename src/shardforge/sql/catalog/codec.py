@@ -8,12 +8,12 @@
     s login key                                          the secret that hides which roles exist (`passwords`)
     s sequence <storage id>                              a sequence's position
     s statistics <database> <table>                      a table's statistics (`statistics`)
-    s dropped <storage id>                               marks stored rows that are no longer referenced
+    s dropped <storage id>                               a marker that schedules unused rows for deletion (`purge`)
 
 Descriptors are msgpack maps keyed by field name, so older rows still decode after a field with a default is added.
 
-The version mark identifies a release that reads the row correctly. Earlier releases reject the row, and therefore any
-backup that contains it. Rows written by 0.4.0 or earlier may have no mark.
+The version mark is one byte that names the oldest cluster version that reads the row correctly. Earlier releases reject
+the row, and therefore any backup that contains it. Rows written by 0.4.0 or earlier may have no mark.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class Dropped(msgspec.Struct, frozen=True, array_like=True):
     table: Table
     """The table's old descriptor, from which its keys are derived."""
     indexes: tuple[int, ...] = ()
-    """The key numbers of the indexes to remove. Empty means all of them, including the rows."""
+    """The `Index.number` of each index to remove. Empty means all indexes and the rows."""
 
 
 _position = msgspec.msgpack.Decoder(Position)
@@ -169,7 +169,7 @@ def decode_position(data: bytes) -> Position:
 
 
 def encode_dropped(marker: Dropped, version: ClusterVersion) -> bytes:
-    """Encode a marker. Raises the same errors as `encode_row`, because a marker may commit before its table."""
+    """Encode a `Dropped` marker. It may commit before its table does, so this makes the checks of `encode_row`."""
     checked_version(marker.table, version)
     return _encoder.encode(marker)
 

@@ -1,8 +1,11 @@
 """Defines the built-in collations: their names, and the sort order of each (see `types.collation`).
 
+A sort order is a string that names the rules for comparing text. The empty string means byte order.
+
 A column stores a built-in collation by name. It stores a user-defined collation as a *reference*, which contains all of
 the collation's immutable properties. For example, `16500:d:de` has oid 16500, is deterministic, and sorts in German
-order. An `a` instead of the `d` additionally means that only ASCII characters count as letters.
+order. An `n` instead of the `d` means nondeterministic. An `a` means deterministic, with only ASCII characters counting
+as letters.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ _LIBC_LOCALE: Final = re.compile(r"(\w+)(?:\.(?i:utf-?8))?")
 _FIRST_OF_ICU: Final = 12342
 _SUFFIX: Final = "-x-icu"
 _FIRST_OF_LIBC: Final = 7000
-"""PostgreSQL 15 has no object with an oid from here to 9999."""
+"""The first oid that we assign to libc collations. PostgreSQL 15 uses no oid between this and 9999."""
 _LIBC_ENDINGS: Final = ("", ".utf8", ".UTF-8")
 _OF_A_COUNTRY: Final = re.compile(r"([a-z]{2})(?:-[A-Z][a-z]{3})?-([A-Z]{2})")
 _REFERENCE: Final = re.compile(r"(\d+):([adn]):(.*)")

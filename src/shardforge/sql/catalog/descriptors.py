@@ -3,7 +3,9 @@
 DDL never modifies a descriptor; it writes a new one with a higher `version`. A table's descriptor includes its columns,
 indexes and constraints, so one row has all that a statement on the table needs. Expressions (defaults, checks, index
 expressions, view queries) are stored as SQL text with resolved names, and are bound again on use. Fields are only ever
-added, each with a default and a `Declared` annotation.
+added, each with a default and a `Declared` annotation that gives the cluster version needed to store the field.
+
+Bindings, which accompany stored SQL text, record the objects that the names in the text refer to.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ ROWID_NAME = "(rowid)"
 
 CTID_COLUMN = -1
 DATED_CTID_COLUMN = -8
-"""The ctid with the timestamp of the row's version (`bind/ctid_order.py`)."""
+"""A pseudo-column id for the ctid together with the timestamp of the row's version (`bind/ctid_order.py`)."""
 CTID_COLUMNS = (CTID_COLUMN, DATED_CTID_COLUMN)
 
 FIRST_USER_OID = 16384
@@ -160,7 +162,7 @@ class Trigger(msgspec.Struct, frozen=True):
     deferrable: bool = False
     initially_deferred: bool = False
     constraint_table: int = 0
-    """FROM of a constraint trigger."""
+    """The table named by FROM in a constraint trigger."""
     comment: str | None = None
     parent: int = 0
     """The trigger of the partitioned table from which this one was cloned."""
@@ -207,9 +209,9 @@ class Table(msgspec.Struct, frozen=True):
     array_type_oid: int = 0
     temporary_session: int = 0
     epoch: int = 0
-    """Part of the table's identity in keys: TRUNCATE and rewrites give the table a new storage id."""
+    """A counter that increases each time TRUNCATE or a rewrite gives the table a new `storage_id`."""
     storage_id: int = 0
-    """The table number in keys. It differs from `id` after TRUNCATE or a rewrite."""
+    """The number that identifies the table's rows in keys. It differs from `id` after TRUNCATE or a rewrite."""
     options: tuple[str, ...] = ()
     """Storage parameters, stored as given. Only shard_key and sharding have an effect (see `sharding`)."""
     constraint_comments: dict[str, str] = {}
@@ -247,9 +249,9 @@ class Table(msgspec.Struct, frozen=True):
     truncated_epoch: int = 0
     """The epoch that the last TRUNCATE started."""
     written_epoch: int = 0
-    """The last epoch that replaced the rows while the table was published. Journal entries override it."""
+    """The last `epoch` that replaced the rows of the published table. Replication journal entries override this."""
     readable_from: Annotated[dict[int, int], Declared(OLDEST, copied=False)] = {}
-    """The oldest snapshot that can read the storage and each index, by key number (`sharing.readability`)."""
+    """The oldest timestamp at which the rows and each index are readable, by number in keys (`sharing.readability`)."""
     text_order: str | None = None
     """The default sort order in its stored expressions, taken from its database.
 
@@ -485,7 +487,7 @@ class Routine(msgspec.Struct, frozen=True):
     source: str
     parameters: tuple[Parameter, ...] = ()
     result_type: int = 2278
-    """2278: void."""
+    """The oid of the result type. The default is void."""
     returns_set: bool = False
     kind: str = "f"
     """'f' function, 'p' procedure, 'a' aggregate."""
@@ -528,7 +530,7 @@ class Schema(msgspec.Struct, frozen=True):
     temporary_session: int = 0
     acl: AccessList = None
     temporary_start: int = 0
-    """The incarnation of the process that holds the temporary schema's session."""
+    """Identifies the process (by its incarnation, unique to each start) that runs the temporary schema's session."""
 
 
 class Database(msgspec.Struct, frozen=True):
@@ -553,12 +555,12 @@ class Database(msgspec.Struct, frozen=True):
     collate: str = "C"
     provider: str = "c"
     locale: str = ""
-    """Its LC_COLLATE, the provider of its default collation, and the locale of ICU or of the builtin provider."""
+    """The locale of ICU or of the builtin provider. `collate` is LC_COLLATE; `provider` is the default collation's."""
     text_order: str = ""
-    """The sort order derived from those three fields (`types.collation.orders`)."""
+    """The sort order derived from `collate`, `provider` and `locale` (`types.collation.orders`)."""
     connection_limit: int = -1
     revision: Annotated[int, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = 0
-    """The release whose function semantics it uses (`sharing.semantics`). A job raises it after an upgrade."""
+    """The release whose function semantics apply (`sharing.semantics`). A job raises this after an upgrade."""
     version_changes: Annotated[int, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = 0
     """The number of times that a change of `postgresql_version` has altered function results."""
     letters: StoredLetters = UNICODE_LETTERS
@@ -590,10 +592,7 @@ class Role(msgspec.Struct, frozen=True):
     admin_of: tuple[int, ...] = ()
     """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
-    """Whether the role was created or altered by a release that checks privileges.
-
-    Earlier, logins were unrestricted.
-    """
+    """Whether a release that checks privileges stored the role. Before those, every login role was unrestricted."""
     memberships: tuple[Membership, ...] = ()
     """The grants of those roles in `member_of` for which the INHERIT or SET option was specified."""
     needs_admin_option: bool = False

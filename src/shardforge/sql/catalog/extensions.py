@@ -19,9 +19,12 @@ from shardforge.versions import ClusterVersion, Declared
 PGAUDIT: Final = "pgaudit"
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 STORED_NEWER: Final = "pg_catalog.newer_"
-"""Stored text references functions of PostgreSQL 16 to 18 by oid, because a user function may have the same name."""
+"""The prefix by which stored text references a function of PostgreSQL 16 to 18 by oid.
+
+The name alone would be ambiguous, because a user function may have the same name.
+"""
 EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
-"""The names of all sources of functions and operators, except `pgdata.NEWER`."""
+"""All sources of built-in functions and operators (core, information_schema, extensions) except `pgdata.NEWER`."""
 STORED: Final = EVERY - {"intarray"}
 """The sources in which bare names in stored text resolve. intarray would shadow built-in operators such as `@>`."""
 

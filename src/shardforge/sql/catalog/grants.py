@@ -1,8 +1,10 @@
 """Defines access lists: the privileges granted on objects, and the default privileges of future objects.
 
-PostgreSQL 17 added MAINTAIN to ALL on a table. An item with all seven older privileges therefore implies MAINTAIN once
-its database reports version 17, as it would after a dump and restore. Changing the version thus needs no rewrite of
-access lists.
+An access list is a tuple of `Grant` items, with one letter per privilege as in PostgreSQL's aclitem.
+
+PostgreSQL 17 added MAINTAIN to ALL on a table. A stored item with all seven older privileges therefore implies MAINTAIN
+once its database reports version 17, as it would after a dump and restore. Changing a database's version thus needs no
+rewrite of access lists. `spelled_out` adds the implied letter, and `as_stored` removes it again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Defines index descriptors, which are stored inside their table's descriptor (see `descriptors`)."""
+"""Defines index descriptors, which are stored inside their table's descriptor (see `descriptors`).
+
+Besides the definition, a descriptor records how the entries were produced, so that later lookups and writes encode keys
+the same way. An *order* names the collation rules by which strings became sort keys, and its *digest* identifies the
+ICU library that applied them. A *recorded* order combines the two. A *key revision* is the release whose key encoding
+was used.
+"""
 
 from __future__ import annotations
 
@@ -62,9 +68,7 @@ class IndexColumn(msgspec.Struct, frozen=True):
 
     @property
     def has_one_key_per_value(self) -> bool:
-        """Whether values that are equal under `=` are guaranteed to have the same key, whatever the query's
-        collation.
-        """
+        """Whether values that are equal under `=` always have the same key, whatever the query's collation."""
         return not (self.sort_keys or self.has_older_keys)
 
     @property
@@ -102,9 +106,11 @@ class Index(msgspec.Struct, frozen=True):
     primary: bool = False
     predicate: str | None = None
     state: str = "public"
-    """Normally 'public'. During a concurrent build or drop it is 'write_only' or 'delete_only', and the index is not
-    read (see `ddl.indexes.concurrently`). Two more states of a public index exist only in memory. A 'newer' index is
-    not read, because its entries are newer than the snapshot. A 'stale' index accepts no new entries
+    """One of 'public', 'write_only', 'delete_only', 'newer' and 'stale'.
+
+    Normally it is 'public'. During a concurrent build or drop it is 'write_only' or 'delete_only', and the index is not
+    read (see `ddl.indexes.concurrently`). The last two are states of a public index that exist only in memory. A
+    'newer' index is not read, because its entries are newer than the snapshot. A 'stale' index accepts no new entries
     (`stored.staleness`).
     """
     constraint: bool = False
@@ -138,13 +144,16 @@ class Index(msgspec.Struct, frozen=True):
     None if there are none, or if a release up to 0.4.0 stored the index.
     """
     scattered: bool = False
-    """Whether its entries are distributed by their own hash even though it includes the shard key.
+    """Whether the entries are distributed by their own hash even though the index includes the shard key.
 
-    This is needed when it compares the shard key under a nondeterministic collation.
+    This is needed when the index compares the shard key under a nondeterministic collation.
     """
     semantics: Recorded = None
     is_twin: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
-    """Whether a background rebuild created it. A new controller drops such indexes left by its predecessor."""
+    """Whether this is the temporary second index of a background rebuild.
+
+    A new controller (the process that runs cluster-wide jobs) drops any that its predecessor left.
+    """
 
     @property
     def has_older_keys(self) -> bool:
@@ -165,9 +174,7 @@ class Index(msgspec.Struct, frozen=True):
 
     @property
     def is_computable(self) -> bool:
-        """Whether this node evaluates its expressions and predicate as they were evaluated when the entries were
-        written.
-        """
+        """Whether this node's ICU library evaluates the index's expressions as the one that wrote its entries did."""
         return not self.computed_by or all(map(is_current, self.computed_by))
 
     @property

@@ -1,16 +1,16 @@
-"""Maps index entries to keys, and conditions to key spans.
+"""Maps index entries to keys, and conditions to key spans (`IndexSpace`). PURE. The key depends on the sharding:
 
-    hash       h <bucket> <table> <index> <index columns> [<primary key>]     bucket of the index columns
+    hash       h <bucket> <table> <index> <index columns> [<primary key>]     the bucket is a hash of the index columns
     colocated  g <hash> <shard key> <table> <index> <the other columns> ...    when the index holds the shard key
     range      r <table> <index> <index columns> [<primary key>]
 
 The primary index stores the rows. A secondary entry stores the row's key, and its own key ends with the primary key if
-the index is not unique or the entry contains a NULL. PURE.
-A column with an `order` is stored as a sort key, except in the shard key. Callers always pass the strings. A `grouped`
-column is encoded by `regions`, and the bucket then depends on its group and on the preceding columns.
+the index is not unique or the entry contains a NULL.
+A column with a collation `order` is stored as a sort key, except in the shard key; callers always pass the strings. A
+`grouped` network or range column is encoded by `regions`; the bucket depends on its group and the preceding columns.
 
-A colocated table is interleaved with all other data that has a shard key. `owner` recognizes the table's keys, and
-`onward` lets a scan skip from tenant to tenant (`Reader.scan_index`).
+Colocated keys sort by shard key first, so a table's keys are interleaved with those of other tables. `owner` recognizes
+the table's keys, and `onward` lets a scan skip from one shard key to the next (`Reader.scan_index`).
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ def equal_places(index: Index) -> list[int]:
 
 
 def guard_of(index: Index) -> Index:
-    """The index that holds the guard keys of a deferrable key or exclusion constraint (see `deferrable_keys`)."""
+    """A pseudo-index of the guard keys that writers lock to check a deferrable key or exclusion (`deferrable_keys`)."""
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))
@@ -449,7 +449,7 @@ class IndexSpace:
     # ---- values in keys --------------------------------------------------------------------------
 
     def told(self) -> list[tuple[int, int]]:
-        """The leading columns that can be decoded from a key, as (attnum or -1, form in `key_columns`)."""
+        """The leading columns that can be decoded from a key, as (attnum or -1 for an expression, encoding form)."""
         if self.kind == "colocated" or self.index.inverted:
             return []
         parts = self.index.columns

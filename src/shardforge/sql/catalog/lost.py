@@ -1,9 +1,9 @@
-"""Builds a readable catalog when some descriptors are lost, and lists the lost objects by name.
+"""Builds a readable catalog when some descriptors (stored object definitions) are lost to corruption. PURE.
 
 This is needed on a single node when the catalog's files and their copy are corrupt at the same location
-(`shard.repair.salvage`). The names of lost databases and schemas are recovered from the rows that keep names unique.
-
-PURE.
+(`shard.repair.salvage`). `readable` drops the relations that use a lost type, adds placeholders for lost databases and
+schemas, and lists the lost objects. The names of lost objects are recovered from the separate rows that keep names
+unique.
 """
 
 from __future__ import annotations

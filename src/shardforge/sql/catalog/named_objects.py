@@ -74,7 +74,10 @@ class Collation(msgspec.Struct, frozen=True):
     order: str = ""
     """The sort order of a libc locale. Collations from older releases lack it, and keep using ICU's order."""
     ascii_letters: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
-    """Whether only ASCII characters are letters. Older collations keep Unicode's, because stored results rely on it."""
+    """Whether only ASCII characters count as letters.
+
+    False for collations from older releases, whose stored results rely on Unicode's classification.
+    """
 
 
 class ExtendedStatistics(msgspec.Struct, frozen=True):

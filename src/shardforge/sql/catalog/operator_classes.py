@@ -16,7 +16,7 @@ from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 
 FORMER_TRIGRAMS: Final = "trigrams of 0.6.0"
-"""The class name used for a pg_trgm class in an index with older keys."""
+"""The name that `term_classes` reports for a pg_trgm column whose keys have the encoding of release 0.6.0."""
 SORTED: Final = "sorted"
 """The class name used for an inverted index column that has `sorted_terms`."""
 ACCESS_METHODS: Final = {
@@ -90,7 +90,10 @@ def class_named(method: str, name: str, type_oid: int, sources: frozenset[str] =
 
 
 def type_taken(method: str, name: str, type_oid: int, sources: frozenset[str]) -> int:
-    """The type as which the named class, or else a default class, accepts a type's values (citext as text)."""
+    """The type to which a column must be cast for the named class, or else a default class, to accept it.
+
+    This is `type_oid` itself unless an implicit binary cast is needed, such as from citext to text.
+    """
     rows = [row for row in _classes(method) if (row.opcname == name if name else row.opcdefault)]
     inputs = {row.opcintype for row in rows if row.extension in sources}
     if not inputs.isdisjoint(_accepted(type_oid)):

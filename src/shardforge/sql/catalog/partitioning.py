@@ -3,6 +3,8 @@
 A partitioned table stores no rows itself. Bounds are stored in the key encoding, which sorts in SQL order, so finding a
 row's partition only compares bytes. A row that matches no bound goes to the default partition, if there is one.
 
+`PartitionMap.find` routes a row. `holders` and `may_hold` prune partitions, given a query's comparisons (`Test`).
+
 Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_partition_for_tuple in execPartition.c).
 """
 

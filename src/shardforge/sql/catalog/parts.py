@@ -1,4 +1,8 @@
-"""Looks up, by their own oid, the objects stored inside another descriptor, such as constraints and triggers."""
+"""Looks up parts by oid. A part is an object stored inside another's descriptor, such as a constraint or trigger.
+
+Each catalog snapshot has one `Parts` index. It is derived from another snapshot's index by reindexing only the
+descriptors that differ.
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ ITERATIONS: Final = 4096
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
 _CHECKED_ITERATIONS_MAX: Final = 100_000
-"""A secret with more iterations is not compared with the empty password, because that blocks the event loop."""
+"""`is_empty` does not test a secret with more iterations than this, because hashing would block the event loop."""
 
 _SECRET = re.compile(r"SCRAM-SHA-256\$([1-9][0-9]{0,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)")
 

@@ -1,5 +1,8 @@
 """Checks privileges against an object's access list, its owner, and the roles that may read or write all data.
 
+`access_of` returns a role's `Access`, which performs the checks. It returns None for a superuser, who needs none. A
+statement's requirements are a tuple of `Need`s, which `Access.check` tests.
+
 Privileges (`rights` in the code) are PostgreSQL's letters: r SELECT, w UPDATE, a INSERT, d DELETE, D TRUNCATE, x
 REFERENCES, t TRIGGER, X EXECUTE, U USAGE, C CREATE, T TEMPORARY, c CONNECT, m MAINTAIN.
 
@@ -239,7 +242,10 @@ class Access:
     path: tuple[str, ...] = ()
     """The search_path, used to qualify object names in messages."""
     present: Access | None = None
-    """The role's current privileges, if `catalog` is an outdated follower snapshot. Both sets must pass a check."""
+    """The role's current privileges, set if `catalog` is the older snapshot of a follower read.
+
+    A check must then pass with both the old and the current privileges.
+    """
     _met: dict[int, tuple[Need, ...]] = field(default_factory=dict)
     """The needs that have already been checked, by id()."""
 

@@ -1,15 +1,17 @@
 """Removes the stored rows of tables and indexes that no longer exist.
 
-DROP, TRUNCATE and rewrites commit a marker to the meta shard, and the controller removes the rows afterwards. A span
-that belongs to the table alone is cleared with one command per shard. Keys interleaved with other tables are deleted in
-batches. The marker is removed last, so after a crash the work is simply repeated.
+DROP, TRUNCATE and rewrites commit a marker, a row of the meta shard that describes the obsolete data. The controller
+(the process that runs cluster-wide jobs) then purges that data:
+
+1. Read the markers. Skip those of running DDL, in any process: DDL also writes a marker before it fills new storage, in
+   case it fails.
+2. Skip data that was dropped after a timestamp at which a backup is still reading.
+3. Clear each span that belongs to the table alone, with one command per shard. Keys that are interleaved with other
+   tables are deleted in batches.
+4. Remove the marker. This comes last, so after a crash the work is simply repeated.
 
 No transaction can still read these rows, because the table was locked exclusively until the marker committed. Stale
-reads on other nodes learn from `Clear.horizon` at which timestamp the removal takes effect. Data dropped after a
-timestamp that a backup is still reading at is retained until the backup has read it.
-
-A DDL statement in any process also writes a marker before it fills new storage. That marker is skipped while the
-statement's transaction is running.
+reads on other nodes learn from `Clear.horizon` at which timestamp the removal takes effect.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ from shardforge.txn.store import Store
 _BATCH: Final = limits.declare(__name__, "_BATCH", 1000, small=3)
 _KEYS_A_ROUND: Final = limits.declare(__name__, "_KEYS_A_ROUND", 100_000, small=20)
 _TABLES_AT_ONCE: Final = limits.declare(__name__, "_TABLES_AT_ONCE", 8, small=2)
-"""Tables that are cleared together share log entries and syncs. Each takes a replica up to a few milliseconds."""
+"""The number of tables cleared together, so that they share log entries and syncs.
+
+Clearing one table takes a replica up to a few milliseconds.
+"""
 PAUSE_SECONDS: Final = 1.0
 """How long dropped rows are retained for follower reads on other nodes. It exceeds their usual lag."""
 
@@ -79,7 +84,7 @@ class Purger:
             self._wanted.set()
 
     async def _building(self, _sender: int = 0, _: None = None) -> list[bytes]:
-        """The markers of storage that a transaction of this process is still building, and may still remove."""
+        """The keys of the markers whose storage a running transaction of this process is still filling."""
         building = self._catalog.building
         for key in [key for key, owner in building.items() if not (owner.is_open or owner.undecided)]:
             del building[key]
@@ -101,9 +106,9 @@ class Purger:
             self._wanted.set()
 
     async def purge(self, pause_seconds: float = 0.0) -> int:
-        """Remove the data that markers reference. Returns the number of keys deleted from shared spans.
+        """Remove the data that markers reference. Returns the number of keys deleted from among other tables' keys.
 
-        The pause lets stale reads on other nodes advance past the markers.
+        It first pauses for `pause_seconds`, so that stale reads on other nodes advance past the markers.
         """
         coordinator, peers = self._catalog.coordinator, self._catalog.peers
         markers, horizon = await _markers(coordinator)
@@ -119,7 +124,8 @@ class Purger:
             due: dict[bytes, list[IndexSpace]] = {}
             for key, dropped in markers[first : first + _TABLES_AT_ONCE]:
                 if key not in spared:
-                    placed, marker = await coordinator.newest(key)  # its builder may have just committed
+                    # Read the marker again: the DDL that wrote it may have just committed and deleted it.
+                    placed, marker = await coordinator.newest(key)
                     if marker is not None and placed <= held_from:
                         due[key] = list(spaces_of(dropped))
             removed += await _remove(coordinator, due, horizon, _KEYS_A_ROUND - removed)
@@ -148,7 +154,7 @@ async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], 
 async def _markers(
     coordinator: Coordinator,
 ) -> tuple[list[tuple[bytes, codec.Dropped]], Timestamp]:
-    """Read the markers. Also returns the read timestamp, from which the catalog no longer references their data."""
+    """Return the markers and the timestamp of the read. From then on, the catalog no longer references their data."""
     found: list[tuple[bytes, codec.Dropped]] = []
     start = codec.DROPPED_PREFIX
     transaction = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)

@@ -313,7 +313,7 @@ _ARRAY_TYPES: Final = {
     4066: 10093,
     6101: 10112,
 }
-"""The array types of the row types that have fixed oids in PostgreSQL. For the others it is the oid minus one."""
+"""Maps the row types that have fixed oids in PostgreSQL to their array types. Any other is its row type minus one."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -329,7 +329,7 @@ class VirtualTable:
     """pg_class.relkind: 'r' table, 'v' view."""
     type_oid: int = 0
     find: Find | None = None
-    """Searches cached rows. Set if the table's rows depend only on the catalog."""
+    """A filtered lookup over cached rows. Set only if the table's rows depend on nothing but the catalog."""
 
     @property
     def is_shared(self) -> bool:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 DROPPED_ROLE: Final = "a role that was dropped while a session still used it, with the OID "
-"""Followed by the oid, this is a dropped role's name within a session. It is too long to clash with a real name."""
+"""The prefix of the name under which a session knows a dropped role. It is too long to clash with a real name."""
 READ_ALL_DATA: Final = 6181
 WRITE_ALL_DATA: Final = 6182
 DATABASE_OWNER: Final = 6171
@@ -118,7 +118,10 @@ def administers(catalog: CatalogSnapshot, role: Role, group: Role) -> bool:
 
 
 def as_it_was(role: Role) -> Role:
-    """Make a login role stored before privileges were checked a superuser, because it was unrestricted then."""
+    """Return a role as a superuser if it is a login role stored by a release without privilege checks.
+
+    Such a role was unrestricted in that release. Other roles are returned unchanged.
+    """
     return role if role.checked or role.superuser or not role.login else replace(role, superuser=True)
 
 

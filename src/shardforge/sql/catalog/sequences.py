@@ -4,6 +4,9 @@
 functions. If the next value is not cached in this process, `nextval` waits for it in the middle of expression
 evaluation.
 
+When a statement is retried internally, the retry reuses the values that the failed attempt took (`replay`), so that it
+leaves no gap in the sequence.
+
 Source: PostgreSQL 15, src/backend/commands/sequence.c.
 """
 

@@ -68,7 +68,7 @@ MAPS: Final = (
     "_schemas",
 )
 SETS: Final = ("database", "extensions", "objects", "routines", "user_types")
-"""The attributes that hold a snapshot's definitions. A change edits a copy of a map, and replaces a set."""
+"""`MAPS` and `SETS` name the attributes that hold definitions. A change edits a copy of a map, and replaces a set."""
 
 PG_CATALOG: Final = 11
 PG_TOAST: Final = 99
@@ -129,7 +129,7 @@ class CatalogSnapshot:
         self.derived: dict[object, Any] = {}
         """Caches shared with all descendant snapshots. Their users must check that an entry is still valid."""
         self.written: dict[int, Table] = {}
-        """The descriptors that have passed the write guard's check for this snapshot."""
+        """The table descriptors that `execute.write_guard` has found valid for writes under this snapshot, by oid."""
         self.extensions = Extensions(extensions)
         self.routines = RoutineIndex(routines)
         self.objects = NamedObjects(objects)
@@ -159,7 +159,8 @@ class CatalogSnapshot:
         changes = tuple(changes)
         copy = self._copy()
         copy._apply(changes)
-        again = {one.id for one in changes if one.kind == "extension"}  # rewritten for each new member
+        # An extension is stored again for each new member, so keep only its last change.
+        again = {one.id for one in changes if one.kind == "extension"}
         copy.changes = (tuple(one for one in self.changes if one.id not in again) if again else self.changes) + changes
         return copy
 
@@ -277,7 +278,7 @@ class CatalogSnapshot:
             del self._by_name[schema_id, name]
 
     def unrecorded(self) -> CatalogSnapshot:
-        """This snapshot, for reads on which a plan does not depend."""
+        """Return this snapshot. A subclass that records a plan's dependencies returns the snapshot that it wraps."""
         return self
 
     # ---- relations -------------------------------------------------------------------------------
@@ -344,7 +345,7 @@ class CatalogSnapshot:
         return self.statistics.of(table)
 
     def effects_of(self, _routine: Routine, /) -> int | None:
-        """A summary of a routine's effects. Only a plan's catalog computes it, and records its dependencies."""
+        """Return None. Only the catalog that a plan is built with overrides this, to summarize a routine's effects."""
         return None
 
     def sequence_by_id(self, oid: int) -> SequenceDescriptor | None:

@@ -1,8 +1,9 @@
-"""Provides the catalog for a node that serves stale reads, as of the closed timestamp at which it reads.
+"""Provides the catalog for a node that serves stale reads from its own replicas.
 
-The catalog and the timestamp advance together, without yielding (`follow`). A statement that binds to the current
-snapshot and allocates its timestamp without yielding therefore reads with the schema of that timestamp. Snapshots are
-immutable, so a transaction that stays at an older timestamp keeps the matching snapshot.
+Such a node reads at a closed timestamp, at or below which no more writes can commit. Whenever that timestamp moves, the
+store calls `StaleCatalog.advance`, which replays the catalog log up to it without yielding. A statement that binds to
+the current snapshot and allocates its timestamp without yielding therefore reads with the schema of that timestamp.
+Snapshots are immutable, so a transaction that stays at an older timestamp keeps the matching snapshot.
 """
 
 from __future__ import annotations
@@ -74,7 +75,10 @@ class StaleCatalog(CatalogStore):
         super().__init__(store.coordinator, virtual)
         self._store = store
         self._unlogged: list[list[bytes]] = []
-        """The rows of roles and databases, tracked until the log has its first entry."""
+        """The stored rows of roles and databases.
+
+        Until the log has an entry, changes are detected by comparing them.
+        """
         self.advance(store.timestamp)
         store.moved = self.advance
 

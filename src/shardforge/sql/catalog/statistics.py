@@ -24,7 +24,8 @@ BLOCK_BYTES: Final = 8192
 class ColumnStatistics(msgspec.Struct, frozen=True):
     """The value distribution of one column.
 
-    Keys use `keys.key_encoder` on that column alone, ascending, NULLs last.
+    `common_keys` and `histogram_keys` hold values encoded as one-column keys (`keys.key_encoder`, ascending, NULLs
+    last), so that they can be compared bytewise.
     """
 
     type_oid: int
@@ -102,7 +103,10 @@ class DatabaseStatistics:
         return table.row_estimate if found is None else found.rows
 
     def blocks_of(self, table: Table) -> int:
-        """The estimated number of blocks that a table's values would fill. 0 only if it is not known to have rows."""
+        """The estimated number of blocks that a table's values would fill.
+
+        At least 1 if the table is known to have rows.
+        """
         found, rows = self.of(table), self.rows_of(table)
         width = 0 if found is None else sum(column.width for column in found.columns.values())
         return 0 if rows <= 0 else int(rows * width) // BLOCK_BYTES + 1

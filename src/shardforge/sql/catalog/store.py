@@ -88,9 +88,9 @@ class CatalogStore:
         self.sequences = SequenceStore(coordinator, self.locks)
         self.row_numbers = RowNumbers(coordinator)
         self.building: dict[bytes, Transaction] = {}
-        """The purge markers of storage that running DDL is filling.
+        """Maps the purge marker of each storage that running DDL is filling to the DDL's transaction.
 
-        It must not be purged until the transaction ends.
+        That storage must not be purged until the transaction ends.
         """
         self.progress: dict[int, Progress] = {}
         """The progress of the statements that report it, by session."""
@@ -104,7 +104,7 @@ class CatalogStore:
         """A timestamp since which the catalog has not changed."""
         self.past = PastCatalogs(self)
         self.unseen: dict[int, Timestamp] = {}
-        """The indexes and storage that uncommitted DDL has filled, each with a timestamp from which it is visible."""
+        """Maps each index and storage that uncommitted DDL has filled to a timestamp from which its data is visible."""
         self.lost: Mapping[int, Iterable[str]] = {}
         """Descriptions of the definitions lost to file corruption, by database id. Cluster-wide ones are under 0."""
         self.position = 0
@@ -141,7 +141,10 @@ class CatalogStore:
         return catalog
 
     async def _join(self, locale: str) -> None:
-        """Fetch the locks before the catalog, so that DDL that commits after the load has a lock note here."""
+        """Fetch the other processes' table locks, then load the catalog.
+
+        In this order, any DDL that commits after the load is sure to have its locks recorded in this process.
+        """
         await RemoteLocks(self.locks, self.peers, self.reach).learn()
         if META_SHARD in self.coordinator.frozen:
             await self._load_what_is_left()
@@ -162,7 +165,7 @@ class CatalogStore:
 
     @property
     def publisher(self) -> Publisher:
-        """The publisher, through which DDL commits."""
+        """The `Publisher`, which commits DDL and announces it to the other processes."""
         assert self._publisher is not None, "a stale catalog is not changed"
         return self._publisher
 
@@ -172,7 +175,7 @@ class CatalogStore:
         counter, statistics, rows = await stored_rows(self.coordinator, *prefixes)
         descriptors = await run_preemptible(_described, rows)
         times = await self._definition_times(descriptors)
-        logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # bounds the last role or grant change
+        logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # no role or grant has changed since then
         decoded = decode_statistics(row for _, row in statistics)
         position = journal.position_in(counter[0][1] if counter else None)
         if position >= self.position:
@@ -199,7 +202,10 @@ class CatalogStore:
         self._tell(Revision(position, changes, dict(self.statistics), False, ()))
 
     async def _definition_times(self, descriptors: list[Described]) -> dict[int, int]:
-        """The time of each table's last descriptor change. Stale readers may predate this process, so all count."""
+        """The timestamp of each table's last descriptor change.
+
+        All tables need one, because a stale read may use a timestamp from before this process started.
+        """
         tables = [(database, found.id) for _, database, found in descriptors if isinstance(found, Table)]
         times: dict[int, int] = {}
         for first in range(0, len(tables), _TIMES_A_TURN):

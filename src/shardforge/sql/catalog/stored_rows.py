@@ -58,7 +58,7 @@ async def put_locked(transaction: Transaction, writes: Mapping[bytes, bytes | No
 
 
 async def write_changes(transaction: Transaction, changes: Iterable[Change]) -> None:
-    """Write the descriptor and name rows of new objects. `ddl.context` writes changed ones, and compares names."""
+    """Write the descriptor and name rows of new objects. For changes to existing objects, see `ddl.context`."""
     writes: dict[bytes, bytes | None] = {}
     for change in changes:
         assert change.descriptor is not None, "a new object has a descriptor"

@@ -9,7 +9,8 @@ detects deadlocks. A waiter in a cycle jumps the queue if it conflicts with no h
 transaction fails with 40P01.
 
 The three weak modes do not conflict with one another, so they are acquired in this process only. The other modes are
-strong, and every process must grant them (`sharing.strong_locks`).
+strong, and every process must grant them (`sharing.strong_locks`). A strong request carries a *ticket*, which gives it
+the same queue position in every process. To *outlast* is to wait for a table's current holders without locking it.
 
 Source: PostgreSQL 15, table 13.2; src/backend/storage/lmgr/lock.c.
 """
@@ -71,7 +72,7 @@ STRONG: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
 _AGAINST_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
 _OF_WRITERS: Final = _bits(mode for mode in TableLockMode if mode >= TableLockMode.ROW_EXCLUSIVE)
 CATALOG: Final = 0
-"""A pseudo-oid that no object has. Committing DDL locks it in SHARE mode to mark the catalog (rule R9)."""
+"""A pseudo-oid that no object has. DDL locks it in SHARE mode to signal that it is about to commit (rule R9)."""
 ANSWER_MS: Final = 100
 """The minimum time that other processes get to grant a lock that is free here, even if lock_timeout is shorter."""
 
@@ -118,7 +119,11 @@ def _nothing() -> None:
 
 
 class Waiter:
-    """A request in a table's queue. One with a ticket stays queued, even when grantable, until `TableLocks.take`."""
+    """A request in a table's queue.
+
+    A request without a ticket is granted as soon as possible. One with a ticket stays queued until `TableLocks.take`,
+    because all processes must grant it together.
+    """
 
     def __init__(
         self,
@@ -201,9 +206,12 @@ class TableLocks:
         self.exclusive = 0
         """The number of tables locked in ACCESS EXCLUSIVE mode, which blocks even readers."""
         self.waits = LockWaits()
-        """The catalog replaces this with the node's instance, so that one graph has both table and row waits."""
+        """The deadlock detector.
+
+        The catalog sets it to the node's instance, so that it sees both table and row waits.
+        """
         self.everywhere: ClusterLocks | None = None
-        """None in a catalog for stale reads."""
+        """Acquires strong locks in all processes. None in a catalog for stale reads."""
 
     def is_used(self, table: int) -> bool:
         """Whether any owner holds or is waiting for a lock on the table."""
@@ -325,7 +333,7 @@ class TableLocks:
         timer = None
         try:
             self.enqueue(waiter)
-            if timeout_ms:  # asyncio's timeouts need a task, and a connection's flow is not one
+            if timeout_ms:  # asyncio.timeout needs a task, and a connection's coroutine does not run in one
                 seconds = max(timeout_ms, ANSWER_MS if self.is_free(waiter) else 0) / 1000
                 timer = asyncio.get_running_loop().call_later(seconds, waiter.fail, lock_timeout())
             await waiter.future
@@ -335,7 +343,7 @@ class TableLocks:
             self.dequeue(waiter)
 
     def enqueue(self, waiter: Waiter) -> None:
-        """Queue a request. If it was already granted, it releases the lock and returns to its queue position."""
+        """Queue a request. If the owner was already granted this mode, the grant is revoked first."""
         owner, table = waiter.owner, waiter.table
         state: LockQueue[LockOwner] = LockQueue(_CONFLICT_BITS)
         if not waiter.outlasts:

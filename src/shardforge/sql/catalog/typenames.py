@@ -167,7 +167,7 @@ def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterat
 
 
 def has_stored_types(error: DatabaseError) -> bool:
-    """Whether an error of a running statement needs `name_types`. Errors of other classes quote values."""
+    """Whether an error needs `name_types`. Only classes 42 and 0A do: other errors may quote a user's values."""
     return error.sqlstate.startswith(("42", "0A")) and TYPE_BY_OID.search(error.message + error.detail) is not None
 
 

@@ -1,7 +1,8 @@
 """Defines the stored form of an expression: its text and its bindings, packed into one string.
 
-Like PostgreSQL's pg_node_tree, the string is opaque: tables copy it to their partitions, and pg_get_expr prints it. It
-is JSON, and is decoded only when the expression is used. Any other string is in the legacy format (`former`).
+The bindings record which objects the names in the text refer to, so the expression survives renames. Like PostgreSQL's
+pg_node_tree, the string is opaque: tables copy it to their partitions, and pg_get_expr prints it. It is JSON, and is
+decoded only when the expression is used. Any other string is in the legacy format (`former`).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ STORED_ROW: Final = "pg_row"
 OWN_ROW: Final = 1
 """The placeholder oid that bindings use for that table's row type. No real type has it."""
 PART: Final = "part"
-"""The `value` of a reg* constant inside an array or a row. As in PostgreSQL, it creates no dependency."""
+"""The `Binding.value` that marks a reg* constant inside an array or a row. As in PostgreSQL, it is no dependency."""
 WHOLE_ROW: Final = re.compile(rf"""E'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|\b({STORED_ROW})\.\*""", re.DOTALL)
 """Captures a whole-row reference in group 1. It also matches quoted tokens, so that their contents are skipped."""
 
@@ -37,7 +38,8 @@ class StoredExpression(msgspec.Struct, frozen=True, omit_defaults=True):
     former_names: tuple[tuple[str, str], ...] = ()
     """Each renamed column, with the old name by which the text selects it from a value of the table's row type.
 
-    These are keyed by name because partitions, children and copies share the text but have other column numbers.
+    Columns are identified by name, because partitions, children and copies share the text but have other column
+    numbers.
     """
 
 

@@ -1,4 +1,8 @@
-"""Derives the objects that stored expressions use from their bindings, and the types that descriptors depend on."""
+"""Finds the objects that stored expressions use, and the types that descriptors depend on.
+
+DDL uses these sets to track dependencies. They are read from an expression's bindings (the recorded targets of its
+names), or from the oids embedded in the text of a legacy expression.
+"""
 
 from __future__ import annotations
 

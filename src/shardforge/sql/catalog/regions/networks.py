@@ -1,9 +1,10 @@
-"""Computes the index regions of inet and cidr values. PURE.
+"""Computes which key ranges (stretches) of an inet or cidr index column can satisfy a containment operator. PURE.
 
 A value is encoded as its family, network, mask length and address (`types.network`). The values within a network
-therefore form one key range (stretch). The values that contain it form one range for each shorter mask.
+therefore form one key range. The values that contain a network form one range for each shorter mask.
 
-A grouped column has the same keys, but their bucket depends only on the network, so each mask needs one seek.
+Hash sharding spreads an index over buckets. A *grouped* column has the same keys as any other, but their bucket depends
+only on the network, so each mask needs one seek instead of one per bucket.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""Computes the index regions of ranges and multiranges. PURE.
+"""Computes which key ranges (stretches) of a range or multirange index column can satisfy an operator. PURE.
 
-Keys sort ranges by lower bound, which does not limit how early a range that reaches a given value can start. A grouped
-column therefore divides ranges into width classes, as `encoding.keys` does for shapes. Within a class, a range that
-reaches a value starts at most the class's maximum width before it.
+Keys sort ranges by lower bound, which does not limit how early a range that reaches a given value can start. A
+*grouped* column therefore divides ranges into width classes, as `encoding.keys` does for shapes. Within a class, a
+range that reaches a value starts at most the class's maximum width before it. The keys of a grouped column are:
 
     range         <class> <the range's key>
     multirange    <class> <the key of the range from its first to its last bound> <the multirange's key>
 
-The class determines the bucket, so each class needs one seek. The last class holds the empty ranges, the ranges too
-wide for any other class, and those whose subtype has no subtraction. An ungrouped column is read as if it had only that
-class.
+Under hash sharding, the class determines the bucket, so each class needs one seek. The last class holds the empty
+ranges, the ranges too wide for any other class, and those whose subtype has no subtraction. An ungrouped column is read
+as if it had only that class.
 """
 
 from __future__ import annotations

@@ -1,17 +1,20 @@
-"""Journals the changes to published rows that cannot be derived from the rows' versions. PURE.
+"""Journals the changes to published rows that logical decoding cannot derive from the rows' versions. PURE.
 
-Row versions show only the state before and after a transaction. The journal adds a *step* for each change to a row that
-the transaction has already written, and for each update of a row's key or unique values. The versions thus describe at
-most the first change of each key, and the steps describe all later ones in order.
+Row versions show only the state before and after a transaction. A transaction therefore writes journal entries for:
 
-The journal also holds the messages of pg_logical_emit_message. Every change after such a message is a *late* step. DDL
-that replaces or removes the storage of a published table also writes an entry. In storage that the transaction has
-rewritten or published, every change is a step.
+- Each change to a row that it has already written, and each update of a row's key or unique values. Such an entry is a
+  *step*. The versions thus describe at most the first change of each key, and the steps describe all later ones in
+  order.
+- Each message of pg_logical_emit_message. Every change after such a message is also a step, marked as *late*.
+- DDL that replaces or removes the storage of a published table. In storage that the transaction has rewritten or
+  published, every change is a step.
+
+An entry is split into pieces, which are stored in the *keys* of tombstones:
 
     h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of an entry>
 
-An entry is stored in the *keys* of tombstones. These commit and roll back with the rows, and reach a feed as hints. Row
-readers never see them, and they are garbage-collected like other tombstones once no slot needs them.
+The tombstones commit and roll back with the rows, and reach the decoder through its change feed, as hints. Row readers
+never see them, and they are garbage-collected like other tombstones once no replication slot needs them.
 """
 
 from __future__ import annotations
@@ -78,7 +81,10 @@ class Cause(IntEnum):
     UNPUBLISH = 4
     """The table keeps its storage, but was dropped from a publication before any of its rows changed."""
     MOVE = 5
-    """Like UNPUBLISH, by DETACH PARTITION or SET SCHEMA. If the table returns, subscribers need the interim changes."""
+    """Like UNPUBLISH, but caused by DETACH PARTITION or SET SCHEMA.
+
+    If the table rejoins the publication, subscribers need the changes that were made in between.
+    """
 
 
 class Replaced(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -86,7 +92,10 @@ class Replaced(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     tables: dict[int, Cause]
     definitions: int
-    """The `Definition`s up to this number give the catalog before the statement (after it, for UNPUBLISH and MOVE)."""
+    """How many of the transaction's `Definition`s to apply to get the catalog before the statement.
+
+    For UNPUBLISH and MOVE, they give the catalog after the statement.
+    """
     restarts_identity: bool
 
 

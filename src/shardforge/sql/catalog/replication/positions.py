@@ -73,7 +73,7 @@ class Attempts:
     errors: int = 0
     pause_at: int = 0
     pause_ends_ns: int = 0
-    """Until this time, transactions that commit at or after `pause_at` are held back."""
+    """Until this time, the worker does not apply transactions that commit at or after `pause_at`."""
     paused_before: int = 0
     """The commit position of the last transaction that was held back. All earlier ones are applied."""
 
@@ -93,7 +93,7 @@ def subscribed_key(subscription: int, table: int) -> bytes:
 
 
 def decode_applied(data: bytes | None) -> Applied:
-    """Decode the stored state. A new subscription has no row, and gets the default."""
+    """Decode a subscription's `Applied`. A new subscription has no row yet, so None yields the default."""
     return Applied() if data is None else msgspec.msgpack.decode(data, type=Applied)
 
 

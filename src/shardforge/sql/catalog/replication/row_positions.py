@@ -5,6 +5,9 @@ no space for its rows between the two. Rows are instead numbered by a counter th
 leaves room for large transactions. To a consumer, each transaction looks like a PostgreSQL transaction that wrote its
 rows some time before it committed. Rows that do not fit into the gap share one position just before the commit.
 
+A stream calls `Positions.take` for each row and `end` after each transaction. When the consumer confirms a position,
+`restart` gives the slot's new `kept` timestamp, from which the next stream starts, and the counter to save with it.
+
 Invariants: row positions never decrease. A row precedes its commit, so confirming a row never confirms its transaction.
 A stream that restarts at a slot's `kept` timestamp assigns the same position again to each row that fit.
 """
@@ -25,7 +28,10 @@ ROOM: Final = 10_000_000
 RESERVED: Final = 3
 """The positions before a commit timestamp that the counter skips: one for the commit, two for rows that do not fit."""
 RESTARTS_MAX: Final = 10_000
-"""Beyond this many unconfirmed transactions, every second one is forgotten, so the slot retains slightly more."""
+"""The maximum number of restart points for unconfirmed transactions.
+
+Beyond it, every second point is discarded, so the slot retains slightly more row versions.
+"""
 
 
 def _numbering(slot: Slot) -> Numbering:
@@ -46,7 +52,8 @@ def restart_position(slot: Slot) -> int:
 def advanced(slot: Slot, position: Timestamp) -> Slot:
     """Advance a slot to a position without decoding the changes in between.
 
-    A restarted counter initially has no room, so the counter continues from a peek that reached the position, if any.
+    If an earlier peek read past the position, the row counter continues from that peek. Otherwise it restarts at the
+    position, and initially has no gap in which to number rows.
     """
     slot, peeked = replace(slot, confirmed=max(slot.confirmed, position)), slot.peeked
     if position <= slot.kept:
@@ -89,7 +96,7 @@ class Positions:
     def take(self, commit: Timestamp, size: int) -> int:
         """Assign the position of a transaction's next message, which is `size` bytes long."""
         position = max(self._next, commit - ROOM)
-        if position == self._last.commit:  # a consumer that stopped at that commit searches for it on resume
+        if position == self._last.commit:  # skip this position: a consumer that stopped at that commit searches for it
             position += 1
         if position < commit - RESERVED:
             self._next = position + 1

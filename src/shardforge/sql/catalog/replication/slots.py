@@ -1,7 +1,7 @@
 """Stores replication slots. Each is a meta shard row, `s slot <name>`, paired with a protected timestamp.
 
-A position is a timestamp, and covers all commits at or below it. A slot and its protected timestamp are updated in one
-transaction.
+The protected timestamp keeps garbage collection from removing the row versions that the slot still needs. Both are
+updated in one transaction. A slot's position is a timestamp, and covers all commits at or below it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Slot(msgspec.Struct, frozen=True):
     lost: str = ""
     """The reason why the slot was invalidated, or ""."""
     numbering: Numbering | None = None
-    """The row counter at `kept`, or None if it starts there."""
+    """The row counter at `kept`, or None if the counter starts afresh at `kept`."""
     spare_until: Timestamp = Timestamp(0)
     """The last transaction whose rows a release up to 0.6.0 sent with positions below all timestamps."""
     peeked: Numbering | None = None

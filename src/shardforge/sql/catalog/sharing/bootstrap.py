@@ -1,7 +1,8 @@
 """Creates a cluster's initial catalog, and adds the objects that the catalog of an earlier release lacks.
 
-Every process checks for this work before it loads the catalog, so no notification is needed. Only one process performs
-it.
+The initial catalog has the superuser and the default and template databases. Every process calls `prepare` before it
+loads the catalog, so nothing has to be announced to the others. A lock on the oid counter ensures that only one process
+writes the objects.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Enforces the `versions.Declared` annotations on descriptor fields. PURE.
 
-An annotation specifies the cluster version that a field requires, and whether copies keep the field. A traversal
-descends only into those parts of a descriptor whose types contain a matching field.
+An annotation gives the cluster version that a field requires, and whether a copy of the object keeps the field.
+`checked_version` runs whenever a descriptor is encoded, and rejects one that uses a field that not all nodes can read
+yet. `as_copied` resets the fields that a copy must not keep. Both descend only into those parts of a descriptor whose
+types contain a matching field.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ def as_copied[S: Struct](descriptor: S) -> S:
 
 
 def declaration_of(field: FieldInfo) -> Declared | None:
-    """A field's annotation. Most fields that the previous release knows have none, and copies keep them."""
+    """A field's `Declared` annotation, or None.
+
+    Most fields that the previous release already had are not annotated. Copies keep such fields.
+    """
     return next((one for one in _parts(field.type) if isinstance(one, Declared)), None)
 
 

@@ -79,13 +79,14 @@ def slot_key(position: int) -> bytes:
 
 
 def _encode(revision: Revision) -> bytes:
-    # Keep only the last change of a relation, as there may be thousands. Other objects may swap names, so keep all.
+    # Keep only the last change of each relation, as there may be thousands. Keep all changes of other objects, which
+    # may swap names.
     last = {change.id: change for change in revision.changes if change.kind == "relation"}
     rows = []
     for change in revision.changes:
         yield_point()
         kind, database, oid, descriptor = change
-        if kind != "relation" or last[oid] is change or descriptor is None:  # a standby may reuse the oid
+        if kind != "relation" or last[oid] is change or descriptor is None:  # keep drops: a standby may reuse the oid
             row = None if descriptor is None else codec.encode_row(database, descriptor, NEWEST)
             rows.append((kind, database, oid, row))
     statistics = list(revision.statistics.items())

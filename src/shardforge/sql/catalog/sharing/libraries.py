@@ -1,7 +1,8 @@
 """Determines from a table's descriptor which ICU library its stored keys need. PURE.
 
-Releases up to 0.4.0 did not record the library's digest. Their keys are *unchecked* until `ddl.indexes.libraries` has
-compared them with the rows.
+Collation sort keys differ between ICU libraries, so a descriptor records a digest that identifies the library. Releases
+up to 0.4.0 did not. Their keys are *unchecked* until `ddl.indexes.libraries` has found the library by comparing the
+keys with the rows.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from shardforge.sql.types.collation.orders import is_available, is_current, lack
 
 
 def check_lock(table_id: int) -> int:
-    """The pseudo-oid on which a table's statements wait for its check in the table locks. No object has it."""
+    """The table lock key on which statements wait while a table's keys are being checked. No object has this oid."""
     return -table_id
 
 

@@ -1,8 +1,14 @@
-"""Commits DDL and statistics: logs each commit, installs it in this process, and announces it to the others.
+"""Commits DDL and statistics, and makes them visible in every process.
 
-Before DDL commits, the catalog is *marked* in every process (rule R9). The mark is a strong lock that conflicts with
-nothing. Because it is a lock, it also reaches processes that join later, and each process installs the commit before it
-drops the mark.
+1. For DDL, *mark* the catalog in every process, to signal that a commit is pending (rule R9).
+2. Append the changes to the catalog log (`journal`), in the committing transaction.
+3. Commit, and install the log entry in this process.
+4. Ask the other processes to install the entry, and release the mark.
+
+A session calls `log` before its commit and `committed` after it. Other callers use `commit`, which does all steps.
+
+The mark is a cluster-wide table lock on the pseudo-oid `CATALOG`, and conflicts with nothing. Because it is a lock, it
+also reaches processes that join later, and each process installs the commit before it drops the mark.
 """
 
 from __future__ import annotations
@@ -79,7 +85,7 @@ class Publisher:
     async def log(self, transaction: Transaction, overlay: CatalogSnapshot, owner: LockOwner) -> Revision | None:
         """Log a session's changes as the last step before its commit. Returns None if there are none.
 
-        `owner` then holds the mark, unless only temporary objects changed.
+        Also marks the catalog with a lock that `owner` holds, unless only temporary objects changed.
         """
         catalog, changes = self._catalog, overlay.changes
         # Dropping a permanent object takes a lock in every process, which sets `owner.shared`.
@@ -112,9 +118,10 @@ class Publisher:
         *,
         awaited: bool,
     ) -> asyncio.Task[None] | None:
-        """Install a logged commit.
+        """Install a logged commit in this process, and announce it to the others.
 
-        If `awaited`, returns the task that notifies the other processes, if there are any.
+        If `awaited`, returns the task that announces it, or None if there is no other process. Otherwise the
+        announcement is batched in the background.
         """
         if revision is None:
             return None

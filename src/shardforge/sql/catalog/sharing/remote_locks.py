@@ -1,8 +1,12 @@
 """Tracks the strong table locks of other processes, and defines the messages that acquire and release them.
 
-A *note* is this process's record of a remote transaction's locks. It is a `LockOwner` in the local `TableLocks`, so it
-blocks and waits like a local transaction. Each sender numbers its messages, and a message that arrives after a later
-one is ignored.
+A strong lock (SHARE UPDATE EXCLUSIVE or above) must be granted by every process. `strong_locks` is the requesting side,
+and this module is the granting side. A *note* is this process's record of a remote transaction's locks. It is a
+`LockOwner` in the local `TableLocks`, so it blocks and waits like a local transaction.
+
+A `Request` queues or grants a lock. To release locks, a process sends a `Standing`, which lists what it still holds.
+The notes of a dead process are dropped. Each sender numbers its messages, and a message that arrives after a later one
+is ignored.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     """A transaction with strong locks."""
 
     serial: int
-    """A number from the same counter as its process's messages."""
+    """Identifies the transaction within its process. It comes from the counter that numbers the process's messages."""
     process_id: int | None
     transaction: TxnId | None
     began_us: int
@@ -72,7 +76,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True):
-    """Notifies a request's own process that deadlock detection in another process has selected the request."""
+    """Notifies the sender of a request that deadlock detection in another process has failed or advanced it."""
 
     serial: int
     ticket: Ticket
@@ -137,7 +141,8 @@ class RemoteLocks:
                     for table, bits in held.items():
                         for mode in modes_of(bits):
                             self._locks.grant(note.owner, table, mode)
-        # Until now these calls were rejected and retried, so the replies above cannot have undone any of them.
+        # Register the handlers only now. Earlier calls were rejected and will be retried, so the replies above cannot
+        # overwrite the effect of a newer message.
         self._peers.membership.calls.answer(REQUEST, self._on_request)
         self._peers.membership.calls.answer(RELEASE, self._on_release)
 

@@ -69,7 +69,7 @@ async def update_position(
         try:
             return await transact(coordinator, write)
         except TransactionError as error:
-            if error.sqlstate != "40001":  # retry: a lock lost in a reclaim must not fail the client
+            if error.sqlstate != "40001":  # retry 40001: a lock lost in a lock reclaim must not fail the client
                 raise
 
 
@@ -84,7 +84,10 @@ class Reserve:
         self.answers: dict[int, tuple[int, tuple[int, int]]] = {}
         """The number and result of each process's last request, to deduplicate retries."""
         self._end: int | None = None
-        """The stored position. None while allocated values must not be given back."""
+        """The last reserved value, as stored.
+
+        None before the first reservation and after `set`, when `give_back` is a no-op.
+        """
         self._ahead = CACHE_AHEAD
         self._origin: tuple[int, codec.Position] | None = None
         """The first value of the current gapless run of reservations, and the position before it."""

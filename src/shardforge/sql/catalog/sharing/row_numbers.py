@@ -1,4 +1,8 @@
-"""Allocates the hidden row numbers of tables without a primary key. Each process reserves its own blocks."""
+"""Allocates the hidden row numbers that key the rows of tables without a primary key.
+
+Each process reserves a block of numbers by advancing a counter in the meta shard, as for a sequence, and hands them out
+from memory. Numbers are therefore unique, but may have gaps.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,10 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 
 BLOCK: Final = limits.declare(__name__, "BLOCK", 4096, small=8)
 NEAR_ROWS_MAX: Final = 64
-"""Larger transactions spread their rows as usual, because a bulk load would otherwise fill a single shard."""
+"""The maximum number of written keys up to which a transaction's new rows are steered to a shard that it writes.
+
+Without a limit, a bulk load would fill a single shard.
+"""
 _BOUNDARIES: Final = [bucket_boundary(bucket) for bucket in range(BUCKETS + 1)]
 _hash_of: Callable[[tuple[int]], int] = hasher([INT8])
 

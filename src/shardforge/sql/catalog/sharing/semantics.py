@@ -1,6 +1,8 @@
 """Defines the records by which all processes agree on function results (docs/internals/semantics.md). PURE.
 
-A *revision* is the number of the cluster version whose release computes the results.
+An immutable function's result can change between releases, or with the PostgreSQL version that a database reports.
+Indexes, generated columns and partition keys store such results, so each records the `Semantics` that produced them. A
+*revision* is the number of the cluster version whose release computes the results.
 """
 
 from __future__ import annotations

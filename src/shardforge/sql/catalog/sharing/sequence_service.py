@@ -1,8 +1,11 @@
 """Gives each process access to sequence values, which the controller hands out in one cluster-wide order.
 
-In the controller's process, this is a function call. Any other process has at most one request in flight per sequence,
-and batches the sessions that ask meanwhile into the next request. It caches no values, except *spares*: values
-prefetched for a multi-row statement. A temporary sequence is served by its session's process.
+The controller is the one process that holds the cluster's control lease. It keeps a `Reserve` per sequence: values that
+it has durably reserved and can issue from memory. In the controller's process, taking a value is a function call.
+
+Any other process has at most one request in flight per sequence, and batches the sessions that ask meanwhile into the
+next request. It caches no values, except *spares*: values prefetched for a multi-row statement, which are given back if
+unused. A temporary sequence is served by its session's process.
 """
 
 from __future__ import annotations
@@ -34,7 +37,10 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 _ONE_BY_ONE: Final = 4
-"""A statement with an unknown row count allocates this many values singly, then batches as large as its use so far."""
+"""A statement with an unknown row count first allocates this many values one at a time.
+
+After that, each batch is as large as the number of values that it has used so far.
+"""
 _SPARE_NS: Final = 200_000_000
 """The age at which spares expire, so that a long statement's values stay close to those of other sessions."""
 
@@ -52,7 +58,7 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
     action: _Action
     value: int
     count: int
-    """A number of values. For a position, in the request and in the reply, it is 1 if `is_called`."""
+    """The number of values to allocate or give back. For SET, and in the reply to POSITION, it holds `is_called`."""
 
 
 class SerialKey(msgspec.Struct, frozen=True, array_like=True):

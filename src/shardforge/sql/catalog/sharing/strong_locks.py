@@ -1,9 +1,14 @@
-"""Acquires strong table locks for this process's transactions. Every process must grant such a lock.
+"""Acquires strong table locks (SHARE UPDATE EXCLUSIVE and above), which every process must grant.
 
-A request allocates a timestamp as its ticket, and each process queues the table's requests in ticket order. The lock is
-taken in all processes or in none: if one refuses, the others revoke their grants and keep the request's queue position.
-A waiting request therefore holds nothing, two requests never each hold part of a lock, and an existing holder can still
-jump the queue.
+`TableLocks.acquire` calls this module, and `remote_locks` answers in the other processes. A request takes these steps:
+
+1. Allocate a timestamp as the request's *ticket*. Each process queues a table's requests in ticket order.
+2. Ask all other processes to TAKE the lock. If all grant it, catch up with the catalog log and take the lock here.
+3. If any refuses, ask all to WAIT: they revoke their grants, keep the request's queue position, and reply when the lock
+   is free. Then repeat step 2.
+
+The lock is thus taken in all processes or in none. A waiting request holds nothing, two requests never each hold part
+of a lock, and an existing holder can still jump the queue.
 """
 
 from __future__ import annotations
@@ -183,7 +188,10 @@ class StrongLocks:
         return Standing(next(self._numbers), self._catalog.position, serials, held)
 
     async def _on_newcomer(self, _incarnation: int, _: None) -> Standing:
-        """Report all locks to a joining process. The membership adds it to the roster before dispatching its call."""
+        """Report all locks to a joining process.
+
+        It is already in the member list, so later requests will include it.
+        """
         return self._standing(list(self._holdings.values()))
 
     async def _on_verdict(self, _incarnation: int, verdict: Verdict) -> None:
