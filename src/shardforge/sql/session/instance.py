@@ -92,11 +92,11 @@ class Instance:
     deadlocks: DeadlockSearch | None = None
     set_log_level: Callable[[str], None] = lambda level: None
     cluster_id: str = ""
-    """Set by the node. Backups use it to identify their cluster."""
+    """The id by which backups identify this cluster. Set by the node."""
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
     audit_log: AuditLog = field(default_factory=AuditLog)
-    """Set by the server."""
+    """The log to which sessions write their audit lines. Set by the server."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server. Cancels a session's statement, or terminates the session."""
     watch_lock_waits: Callable[[Instance, Process], None] = lambda instance, session: None
@@ -108,7 +108,7 @@ class Instance:
     standby: bool = False
     """Whether this instance serves stale reads because the node has no quorum, regardless of session settings."""
     knows_role: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set once this process has read the cluster's role. Client writes are not allowed until then."""
+    """Set once this process has read the cluster's role (primary, standby or demoted). Clients cannot write before."""
     has_settings: bool = False
     """Whether this instance has read the ALTER SYSTEM settings, and has not failed to read any later change."""
     rereading: asyncio.Task[None] | None = None
@@ -123,7 +123,7 @@ class Instance:
     check_snapshot: Callable[[Instance, Transaction], Awaitable[None]] | None = None
     """Set by the node. Raises if the cluster was a standby with incorrect rows at a transaction's snapshot."""
     guarded_us: int = 0
-    """When the node installed these checks. Only reads at earlier times need `check_snapshot`."""
+    """When the node set `check_rows` and `check_snapshot`. Only reads at earlier times need `check_snapshot`."""
     rows_checked_at: int = 0
     """Snapshots at or after this timestamp need no `check_rows`. It is 0 until the first successful check."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)
@@ -142,7 +142,7 @@ class Instance:
     receiving: dict[int, Receiving] = field(default_factory=dict)
     """The subscription workers of this process that are connected or connecting."""
     attempts: dict[int, Attempts] = field(default_factory=dict)
-    """The attempt history of the same workers, which is retained between attempts."""
+    """The connection attempts of each subscription's worker. Unlike `receiving`, this is retained between attempts."""
     slot_states: list[SlotState] = field(default_factory=list)
     """The state of the replication slots, while this process is the controller."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)

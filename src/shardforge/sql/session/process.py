@@ -1,6 +1,7 @@
-"""Defines the part of a session that is visible to the node and to other sessions.
+"""Defines `Process`, the part of a session that is visible to the node and to other sessions.
 
-It is used by pg_stat_activity, pg_locks and cancel requests.
+The name follows PostgreSQL, where each session is a process. Here it is the base class of `Session`, and one server
+process runs many of them. It is used by pg_stat_activity, pg_locks and cancel requests.
 
 Source: PostgreSQL 15, PGPROC (src/include/storage/proc.h) and PgBackendStatus (src/include/utils/backend_status.h).
 """
@@ -78,10 +79,10 @@ class Process:
         self.secret, self.origin = secret, origin
         self.settings = settings
         self.counts = counts
-        """This process's counters for the session's database."""
+        """The counters that this server process maintains for the session's database."""
         self.status, self.state, self.query = "I", "idle", ""
         self.is_spare = False
-        """Whether it is idle in the Python client's pool. If it is terminated, the client reconnects transparently."""
+        """Whether the session is idle in the Python client's pool, and so can be terminated without an error."""
         self.in_script = False
         """Whether the statement is part of a multi-statement query string, whose statements share a transaction."""
         self.started_us = self.state_us = now_us

@@ -1,11 +1,12 @@
 """Defines `Session`, which prepares and runs the statements of one client.
 
-A planned statement first tries a fast path (`fastpath/choice.py`). If the fast path declines, the statement takes the
-general path: it passes admission (`transaction/admission.py`), and then its `Executable` runs. Statements without a
-plan are called commands, and are run by `commands/dispatch.py`.
+A planned statement first tries a fast path (`fastpath/choice.py`), which runs it without an asyncio task. If the fast
+path declines, the statement takes the general path. It passes admission (`transaction/admission.py`), which locks its
+tables and checks its plan and privileges, and then its `Executable` runs. Statements without a plan are called
+commands, and are run by `commands/dispatch.py`.
 
-A statement outside a transaction block runs in an implicit transaction. The protocol handler commits it with
-`finish_implicit`, at the end of a simple query or at Sync.
+A statement outside a transaction block runs in an implicit transaction. The protocol handler commits that transaction
+with `finish_implicit`, at the end of a simple query or at Sync.
 
 Invariant: after a statement raises any exception, the session is either idle with all transaction resources released,
 or in a failed transaction block.
@@ -100,7 +101,7 @@ class Session(TransactionControl):
         if cached is not None or is_empty(text):
             return cached
         if len(text) > COMMAND_TEXT_MAX:
-            takes_long()  # it must be planned anyway, and a declined attempt would parse it twice
+            takes_long()  # move to a task now, or the long text would be parsed twice
         statements = parse(text, with_literal_rows=True)
         if not statements:
             return None
@@ -185,7 +186,10 @@ class Session(TransactionControl):
     def with_partitions(
         self, prepared: Prepared, values: Sequence[Any] | None, catalog: CatalogSnapshot | None = None
     ) -> Prepared:
-        """Plan an `Outline` statement for the partitions that these values select. Other statements are unchanged."""
+        """Plan a statement on partitioned tables (an `Outline`) for the partitions that these values select.
+
+        Any other statement is returned unchanged.
+        """
         return partition_plans.with_partitions(self, prepared, values, catalog)
 
     async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
@@ -193,7 +197,10 @@ class Session(TransactionControl):
         return await late_partitions.reach(self, oid, known, updates=updates)
 
     def recorded[T](self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
-        """Bind part of a routine and record its dependencies. The result is valid while `holds` is true for them."""
+        """Call `bind` for part of a routine, and return its result and the catalog lookups that it depends on.
+
+        The result is valid while `SessionState.holds` is true for those dependencies.
+        """
         return record(self, bind)
 
     # ------------------------------------------------------------ for SQL functions

@@ -52,7 +52,7 @@ class SessionState(Process):
 
     runner: Runner
     routines: Routines
-    """Both run statements, so `Session` sets them."""
+    """`runner` and `routines` both run statements, so the subclass `Session` sets them."""
     function_host: FunctionHost
     exec_host: ExecHost
     """The full `Session`, through the interfaces that SQL functions and the executor use."""
@@ -80,19 +80,22 @@ class SessionState(Process):
         self.has_committed = False
         """Whether anything may have been committed since the session began, or since `forget_call`."""
         self.has_repeated_key = False
-        """Whether a transaction was discarded because its commit key had already been committed."""
+        """Whether a transaction was discarded because its commit (idempotency) key was already committed."""
         self.has_shown_writes = False
         """Whether the client has received rows that may depend on the transaction's own writes."""
         self.coordinator: Coordinator = instance.store.coordinator
         self.passes_gate = True
-        """Whether the session is subject to the write gate, and so can write only while clients can."""
+        """Whether the session is subject to the write gate, which blocks writes on a standby or demoted cluster."""
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.muted = False
-        """Whether notices are dropped. They cannot be retracted later, as a waiting statement sends them at once."""
+        """Whether notices are dropped instead of queued.
+
+        A queued notice may be sent at once, and cannot be retracted.
+        """
         self.installing = 0
-        """The oid of the extension whose script is running. Meanwhile the client receives only its warnings."""
+        """The oid of the extension whose script is running, or 0. Meanwhile only WARNING and INFO notices are sent."""
         self.auditor = Auditor(self)
         self.backends = Backends(instance)
         self.statements = Statements(instance)
@@ -131,7 +134,7 @@ class SessionState(Process):
         self.adopt_transaction_defaults()
 
     def forget_call(self) -> None:
-        """Clear the state that one client call could leak to the next, where clearing it costs nothing."""
+        """Clear the state that could leak from one client call to the next, as far as that is free of cost."""
         self.has_committed = self.has_repeated_key = False
         self.settings.forget_custom()
         self.routines.forget_portals()
@@ -232,7 +235,10 @@ class SessionState(Process):
         return self.holds(prepared.dependencies)
 
     def is_current(self, prepared: Prepared) -> bool:
-        """Whether the plan is valid and the context's catalog is also current, since a row may refer to any object."""
+        """Whether the plan is valid and no definition has changed since the last `statement_context`.
+
+        The second condition matters because a row value may refer to any object, even one that the plan does not use.
+        """
         return self.has_same_catalog() and self.is_fresh(prepared)
 
     def has_same_catalog(self) -> bool:
@@ -441,9 +447,9 @@ class SessionState(Process):
         return self._transaction
 
     def unique_us(self) -> int:
-        """Return a time since 2000 that is later than any that a process has been given before.
+        """Return a time, in microseconds since 2000, that is later than any timestamp allocated before in the cluster.
 
-        A stale-read session cannot do that, and uses its own clock.
+        A stale-read session cannot allocate timestamps, and uses its transaction's start time instead.
         """
         now = self.transaction_us if self.instance.is_stale else wait_here(self.coordinator.oracle.next())
         return now - UNIX_EPOCH_TO_2000_US
@@ -468,7 +474,7 @@ class SessionState(Process):
         return transaction
 
     def note_answer(self, prepared: Prepared) -> None:
-        """Record that the client has received a statement's result."""
+        """Record whether the result that the client has received may depend on the transaction's own writes."""
         transaction = self._transaction
         if transaction is not None and transaction.has_written and not self.has_shown_writes:
             self.has_shown_writes = prepared.may_show_writes(self.lock_owner)

@@ -3,6 +3,9 @@
 Queries and DML are logged before they run. A utility command is logged after it finishes, because its objects are not
 known until then, but before its result is sent and before its transaction commits. In both cases the statement waits
 until its line is in the file, and fails if the line cannot be written.
+
+As in pgaudit, each line has a statement id, which numbers the client's top-level statements, and a substatement id,
+which numbers the logged parts within one of them, such as the statements of a function that it calls.
 """
 
 from __future__ import annotations
@@ -85,7 +88,7 @@ class _Statement:
     """The command name, if the statement has no plan."""
     parameters: Sequence[tuple[int, Any]] = ()
     copies_table: bool = False
-    """Whether this is a COPY of a table, or the query behind one. The line of the COPY covers both."""
+    """Whether this is a COPY of a table, or the query that such a COPY runs. The line of the COPY covers both."""
     has_steps: bool = False
     logged: set[Entry] = field(default_factory=set)
     lines: list[Line] = field(default_factory=list)
@@ -286,7 +289,7 @@ class Auditor:
             lines = self._write(self._policy, new, self._fields(statement))
             await self._audit_log.confirm()
             statement.lines = statement.lines or lines
-            statement.logged.update(new)  # not earlier, or a routine could catch the error and retry unlogged
+            statement.logged.update(new)  # only now, or a routine could catch the error and retry unlogged
 
     def _log_refusal(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
         if new := [entry for entry in entries if entry not in statement.logged]:

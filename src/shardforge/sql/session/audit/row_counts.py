@@ -19,7 +19,10 @@ def count_rows(outcome: Outcome, report: Callable[[int], None]) -> None:
 
 
 class _Counted:
-    """Counts and forwards batches. A generator would not close its source if closed before the first batch."""
+    """Forwards batches and reports their total number of rows at the end.
+
+    This is a class because a generator would not close its source if it were closed before the first batch.
+    """
 
     def __init__(self, batches: AsyncIterator[list[Row]], report: Callable[[int], None]) -> None:
         self._batches = batches

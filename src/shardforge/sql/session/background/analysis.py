@@ -26,7 +26,7 @@ EXPRESSIONS_SECONDS: Final = 30.0
 async def summarize(
     instance: Instance, database: str, table: Table, sample: Sample, only: Collection[int]
 ) -> TableStatistics:
-    """Compute a table's statistics from a sample. An index whose expressions fail gets none. Raises: 3D000."""
+    """Compute a table's statistics from a sample, omitting indexes whose expressions fail. Raises: 3D000."""
     analysis = Analysis(table, sample, only)
     if not analysis.computed_indexes:
         return analysis.statistics

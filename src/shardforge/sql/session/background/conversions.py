@@ -1,4 +1,8 @@
-"""A controller job that converts catalog definitions stored by earlier releases, after an upgrade or a restore."""
+"""A job that converts catalog definitions stored by earlier releases, after an upgrade or a restore.
+
+It runs on the controller, the process that manages the cluster. It wakes when a catalog change may need conversion, and
+converts each object in its own transaction. An object that no longer binds is reported in the log.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ from shardforge.versions import NEWEST, ClusterVersion
 POLL_SECONDS: Final = 1.0
 """Interval at which the job polls for a cluster version increase or a standby promotion while work remains."""
 _LOCK_TIMEOUT: Final = "200ms"
-"""Short enough that the job gives up before deadlock detection could abort a user's DDL."""
+"""The job's lock timeout. It is so short that the job gives up before deadlock detection could abort a user's DDL."""
 
 log = logging.getLogger("shardforge.catalog")
 

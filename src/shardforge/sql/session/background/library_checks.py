@@ -1,7 +1,8 @@
 """Determines in the background which ICU library built the keys of older indexes (`sql.ddl.indexes.libraries`).
 
-Every process watches the catalog, because each may have different libraries. The first process that finds a matching
-library records it in the catalog for all of them.
+A table is *unchecked* while the catalog does not record that library for some of its keys. Every process watches the
+catalog for such tables, because each process may have different libraries. The first process that finds a matching
+library records it in the catalog for all processes.
 
 Invariant: as soon as a process sees an unchecked table, its statements on that table wait for the check. They wait on a
 process-local lock (`check_lock`), so `lock_timeout` and deadlock detection apply. The lock is not needed for
@@ -47,7 +48,10 @@ class LibraryChecks:
         self._running_limit = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._running: set[TableId] = set()
         self._unfit: dict[TableId, tuple[object, ...]] = {}
-        """Tables that match no library of this process, with their `_keys_of`. Rechecking would not help."""
+        """Tables that match no library of this process.
+
+        Each is rechecked only if its `_keys_of` differs from this value.
+        """
         self._reported: dict[TableId, list[str]] = {}
         self._misplaced: set[int] = set()
         """Tables already reported for indexes in which equal values can be stored apart (see `is_misplaced`)."""

@@ -1,6 +1,14 @@
-"""A controller job that rebuilds stale indexes and columns, and raises each database's semantics revision.
+"""A job that rebuilds stale indexes and generated columns. It runs on the controller, which manages the cluster.
 
 A stored result is stale if the functions that computed it now return different results (docs/internals/semantics.md).
+Each database has a semantics *revision*, which selects the release whose function behavior it uses. Once the cluster
+version is the newest, the job does the following for each database:
+
+1. It rebuilds the keys that are stored in an older format.
+2. It raises the database's revision.
+3. It recomputes the stale partition bounds, generated columns and indexes.
+
+Catalog changes wake the job, because a new function body can also make results stale.
 
 Invariant: the remaining work can be derived from the catalog alone, so a new controller resumes it.
 """
@@ -46,14 +54,14 @@ POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 10.0
 """Minimum backoff after a failure caused by the data. The backoff is ten times the attempt's duration if longer."""
 CALL_SECONDS: Final = 15.0
-"""Interval for sampling the running call of a user-defined function. Seeing one call twice fails the attempt."""
+"""Interval for sampling the running call of a user-defined function. The attempt fails if two samples see one call."""
 _FIRST_TIMEOUT_MS: Final = 200
 """Initial lock timeout: the job gives up before deadlock detection could abort a user's DDL. Doubles per failure."""
 _TIMEOUT_MS_MAX: Final = 600_000
 _BLOCKING_TIMEOUT_MS_MAX: Final = 1_000
 """Maximum timeout for work that needs an exclusive lock, because statements queue behind the lock request."""
 _LASTING: Final = ("0A", "22", "23", "2B", "2F", "38", "39", "42", "54", "P0")
-"""SQLSTATE classes caused by rows or definitions. Such errors persist until a user changes those."""
+"""SQLSTATE classes of errors caused by rows or definitions. They persist until a user changes the data or schema."""
 _NAMED_MAX: Final = 10
 
 log = logging.getLogger("shardforge.catalog")

@@ -1,6 +1,6 @@
 """Requests that a process sends to the other processes about their sessions, and the handlers for them.
 
-Each request type is a `TermQuery`. `sql.assembly.share` registers the handlers for an instance. It is not called for an
+Each request type is a `Question`. `sql.assembly.share` registers the handlers for an instance. It is not called for an
 instance that serves stale reads, whose sessions therefore see only each other.
 
     activity          pg_stat_activity, the progress views, and the state of replication

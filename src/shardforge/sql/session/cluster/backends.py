@@ -1,4 +1,8 @@
-"""Lets a session count, inspect, cancel and terminate the other sessions in the cluster."""
+"""Lets a session count, inspect, cancel and terminate the other sessions in the cluster.
+
+A *process id* identifies a session, as in PostgreSQL, and not a server process. `Backends` sends each request to the
+server process that runs the session (its *home*), or to all of them. The functions below the class handle the requests.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Aggregates per-statement metrics over all processes, for pg_stat_statements and the console."""
+"""Aggregates per-statement metrics over all processes, for pg_stat_statements and the console.
+
+Each process counts the executions of each distinct statement in a `Tally`. `Statements` requests the tallies of all
+processes and sums them. The private functions at the end of the file handle those requests.
+"""
 
 from __future__ import annotations
 

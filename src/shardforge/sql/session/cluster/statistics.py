@@ -33,7 +33,7 @@ class Counters(NamedTuple):
     """One process's counters for relations and transactions."""
 
     relations: dict[int, _Values]
-    """By oid, in the order of `Counts.values`."""
+    """The counters of each relation, by oid, in the order of `Counts.values`."""
     committed: dict[str, int]
     rolled_back: dict[str, int]
 
@@ -86,7 +86,7 @@ class _Fetched[V]:
 
 
 def all_others() -> None:
-    """The `Others` for a statement that reads the counters of all relations."""
+    """Return None, which as an `Others` callback means that the statement reads the counters of all relations."""
 
 
 class CounterSnapshot:

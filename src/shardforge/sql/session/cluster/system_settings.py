@@ -1,11 +1,13 @@
 """Stores and distributes the ALTER SYSTEM settings and the cluster's role (primary, standby or demoted).
 
-Both are stored in one row of the meta shard, and every process keeps a copy. A process reads the row after joining the
-roster, and whenever it is notified of a change. It also rereads the row when the roster changes, because the writer may
-have died before it sent the notifications.
+Both are stored in one row of the meta shard, which holds the cluster's metadata, and every process keeps a copy. A
+process reads the row after joining the roster (the list of live processes), and whenever it is notified of a change. It
+also rereads the row when another process leaves the roster, because the writer may have died before it sent the
+notifications.
 
-A process closes its `WriteGate` when it reads a role that does not accept writes, and while it cannot determine its
-role. It accepts no clients while it may be missing the stored login and audit rules (`lacks_rules`).
+A process closes its `WriteGate`, which blocks client writes, when it reads a role that does not accept writes, and
+while it cannot determine the role. It accepts no clients while it may be missing the stored login and audit rules
+(`lacks_rules`).
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ async def _read_altered(instance: Instance) -> None:
     try:
         await _read(instance)
     except StorageError as error:
-        if META_SHARD not in instance.store.coordinator.frozen:  # if it is frozen, nothing can have been written
+        if META_SHARD not in instance.store.coordinator.frozen:  # a frozen shard cannot have been written
             instance.has_settings = False
         _do_without(instance, error)
 
@@ -77,7 +79,7 @@ def _do_without(instance: Instance, error: StorageError) -> None:
     """Continue without the row, and retry reading it. Meanwhile writes are accepted only if the role is known."""
     log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
     coordinator = instance.store.coordinator
-    if instance.is_stale or META_SHARD in coordinator.frozen:  # both already reject all writes
+    if instance.is_stale or META_SHARD in coordinator.frozen:  # in both cases all writes are already rejected
         return
     if not instance.knows_role.is_set():
         hint = f"This node cannot determine whether its cluster accepts writes: {error.message}. {error.hint}"
@@ -125,7 +127,7 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
 
 
 async def change_settings(instance: Instance, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
-    """Apply `change` to the stored settings, and return once every process has them. Raises DatabaseError."""
+    """Apply `change` to the stored settings, and return once every process has read them. Raises DatabaseError."""
     try:
         await transact(instance.store.coordinator, lambda transaction: write_settings(transaction, change))
     finally:  # a commit that reported an error may still have taken effect

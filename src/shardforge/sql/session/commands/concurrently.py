@@ -26,7 +26,10 @@ from shardforge.sql.session.state import SessionState
 
 
 async def run(session: SessionState, statement: Node, text: str) -> str | None:
-    """Run such a statement and return its tag, or None for any other. Raises: 25001 if a transaction is open."""
+    """Run a statement that needs several transactions and return its tag. Returns None for any other statement.
+
+    Raises: 25001 if a transaction is open.
+    """
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
         return await _reindex(session, node)
@@ -42,7 +45,11 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
 
 
 async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
-    """Run `work` in its own transaction. With `midway`, a cancellation that arrives during the commit is raised."""
+    """Run `work` in its own transaction, and return its result.
+
+    `midway` means that more steps follow. A cancellation that arrives during the commit is then raised instead of
+    ignored.
+    """
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))
         result = await work(ddl)

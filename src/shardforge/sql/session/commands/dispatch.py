@@ -48,7 +48,10 @@ _WITHOUT_SNAPSHOT: Final = frozenset(
     {"TransactionStmt", "LockStmt", "VariableSetStmt", "VariableShowStmt", "ConstraintsSetStmt", "FetchStmt"}
     | {"ListenStmt", "NotifyStmt", "UnlistenStmt", "CheckPointStmt"}
 )
-"""Source: PostgreSQL 15, src/backend/tcop/pquery.c (PlannedStmtRequiresSnapshot)."""
+"""The commands that take no snapshot.
+
+Source: PostgreSQL 15, src/backend/tcop/pquery.c (PlannedStmtRequiresSnapshot).
+"""
 
 
 def result_columns(

@@ -11,7 +11,7 @@ from shardforge.telemetry.statement_metrics import Example
 
 
 def example_of(session: SessionState, prepared: Prepared) -> Example | None:
-    """Return what another session needs to plan the statement that just ran, or None if it could not plan it."""
+    """Return what another session needs to plan the statement that just ran, or None if that is impossible."""
     if not (prepared.has_plan or is_planned(innermost(prepared.node))) or _uses_temporary(session, prepared):
         return None
     return Example(prepared.text, session.settings.binding_values(), prepared.declared_types)
@@ -24,7 +24,10 @@ def innermost(node: Node) -> Node:
 
 
 def _uses_temporary(session: SessionState, prepared: Prepared) -> bool:
-    """Whether it uses a temporary relation. Another session would suggest indexes for a same-named permanent one."""
+    """Whether a statement uses a temporary relation.
+
+    Another session would resolve the name to a permanent relation, and suggest indexes for the wrong table.
+    """
     catalog = session.overlay or session.instance.catalog.snapshot_of(session.database_id)
     if catalog is None or (own := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
         return False

@@ -114,7 +114,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     if locks and options & CURSOR_SCROLL:
         message = "DECLARE SCROLL CURSOR ... FOR UPDATE is not supported"
         raise QueryError(message, "0A000", detail="Scrollable cursors must be READ ONLY.", hint="Remove SCROLL.")
-    session.transaction()  # ending it closes the cursor, even if the query needs no transaction
+    session.transaction()  # the cursor is closed with it, even if the query needs no transaction
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
     prepared.take_miss(inner)

@@ -111,7 +111,7 @@ def _spans(table: Table) -> list[tuple[bytes, bytes]]:
 
 
 def printed(key: bytes, names: dict[int, str]) -> str:
-    """Format a shard boundary: kind, bucket or hash, table and index as far as the key has them, then hex."""
+    """Format a shard boundary as kind/bucket or hash/table/index/remaining bytes in hex, omitting absent parts."""
     edge = _EDGES.get(key)
     if edge is not None:
         return edge

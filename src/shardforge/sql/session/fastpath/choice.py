@@ -1,7 +1,8 @@
 """Chooses the execution path of a planned statement. No other module makes this choice.
 
 The plan determines which paths are possible (`Executable.way`). The session's state and the location of the rows decide
-the rest. A *copy* is a replica on this machine that can be read instead of the leader.
+the rest. A *copy* is a replica on this machine that can be read instead of the leader. A *parked* statement waits for a
+reply without an asyncio task. A *routed* query and a *lone change* are sent to the leader, which runs them.
 
     plan allows       condition                                           path taken
     read_by_key       the latest row is available in this process         read_by_key
@@ -63,7 +64,10 @@ def try_fast_path(
 
 
 def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
-    """Count a completed statement. A parked one counts itself, and the general path counts a declined one."""
+    """Count the path if the statement has completed, and return `outcome` unchanged.
+
+    A parked statement is counted when it finishes, and a declined statement is counted by the general path.
+    """
     if isinstance(outcome, Outcome):
         session.instance.telemetry.ways[way].taken += 1
     return outcome
@@ -117,7 +121,7 @@ def _try_query(
     if isinstance(rows, Shard):
         return ParkedQuery(session, prepared, query, context, params, rows)
     shard = session.coordinator.router.shard_of(rows.key)
-    # If the copy mirrors a leader, it has just declined this key.
+    # A copy that needs no read index mirrors a leader, and has just declined this key, so the leader must be called.
     if prefers_copy(session, shard, rows.key) and shard.copy is not None and shard.copy.needs_read_index:
         return ParkedQuery(session, prepared, query, context, params, shard)
     return ParkedRead(session, prepared, rows, query)

@@ -1,4 +1,8 @@
-"""The final step that parked statements share: revalidating the plan after the wait, and counting the path."""
+"""Defines the base class of *parked* statements, which wait for a reply without an asyncio task.
+
+After the wait, it checks that the plan is still valid, builds the outcome, and counts the execution path in the
+metrics. If it declines by returning None, the statement runs again on the general path.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Runs a short query on replicas on this machine (copies), parking it for a snapshot and their read indexes."""
+"""Runs a short query on *copies*, which are replicas on this machine that can be read instead of their leaders.
+
+The query is *parked*: each step runs from the callback of a reply, without an asyncio task.
+
+1. Get a snapshot timestamp.
+2. Wait until the copy of the shard has applied everything up to its leader's read index.
+3. Run the query. If it needs another shard whose copy is not ready, go back to step 2 for that shard.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +34,8 @@ SHARDS_MAX: Final = 3
 class ParkedQuery(ParkedCall):
     """A short query that waits until the copies that it reads are up to date.
 
-    Outside a transaction it holds no table locks. It does not pin its snapshot, so a copy declines if the versions have
-    been garbage collected.
+    Outside a transaction the query holds no table locks. It does not pin its snapshot, so a copy declines if the row
+    versions at that snapshot have been garbage collected.
     """
 
     def __init__(

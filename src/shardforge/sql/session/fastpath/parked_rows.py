@@ -1,4 +1,9 @@
-"""Single-key statements that are parked during a call to the key's leader. They wait, but need no snapshot."""
+"""Runs single-key statements that need one call to the key's leader, and no snapshot.
+
+The statement is *parked* during the call: it continues from the reply's callback, without an asyncio task. `ParkedRead`
+requests the latest version of the row. `ParkedChange` requests the row's lock, and then applies the write in the
+session's transaction. Both resend the call if the key has moved.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +92,11 @@ class ParkedChange(_ParkedForRow):
         self._note_call(self._shard.call(call, self._granted))
 
     def _granted(self, answer: Granted | DatabaseError) -> None:
-        """Record the lock before any other task runs, so that the next lock reclaim includes it (rule R6)."""
+        """Handle the response to the lock request.
+
+        A granted lock is recorded before any other task runs, so that it is included when the transaction next reclaims
+        its locks from a new leader (rule R6).
+        """
         transaction, key, strength = self._transaction, self._missing.key, self._change.strength
         if isinstance(answer, Granted):
             row = transaction.row_locks.accept(transaction, self._shard, key, strength, answer)

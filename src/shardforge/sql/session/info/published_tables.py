@@ -55,7 +55,11 @@ class PublishedTables:
         return tables_of(self.snapshot, publication)
 
     def _row_of(self, published: Published) -> tuple[int, Array | None, str | None]:
-        """Build a result row. From version 16 the columns are always listed, or a subscriber expects generated ones."""
+        """Build a result row: the table, its columns and its row filter.
+
+        From PostgreSQL 16 the columns are always listed, because a subscriber would otherwise expect generated columns
+        too.
+        """
         _, table, listed = published
         columns = [] if listed is None else list(listed.columns)
         if self.snapshot.database.postgresql_version >= 16:

@@ -1,4 +1,9 @@
-"""Reports the sizes of tables, indexes and databases, from the tallies in their shards' files (`storage.tally`)."""
+"""Reports the sizes of tables, indexes and databases.
+
+Each storage file has a *tally* of its bytes per *account*, a key prefix that usually identifies one index
+(`storage.tally`). A size is the sum of those tallies over the shards. Tables with a shard key share one account, so
+their sizes are sampled.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +122,7 @@ class Sizes:
                     accounts.append(_account(table, index))
         if colocated and self._databases_with_shard_keys() == 1:
             accounts.append(COLOCATED)
-            least, colocated = len(colocated) * BLOCK_BYTES, []  # each is rounded up when queried alone
+            least, colocated = len(colocated) * BLOCK_BYTES, []  # as if each were rounded up
         else:
             least = 0
         sizes = self._tally([_TABLES], accounts).sizes if accounts else []

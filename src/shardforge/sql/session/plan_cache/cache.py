@@ -1,4 +1,9 @@
-"""Defines the plan cache that the sessions of one process share."""
+"""Defines the plan cache that the sessions of one process share.
+
+It consists of several LRU caches. A *template* is a statement's text with its literals removed. An *outline* is a
+statement on partitioned tables whose partitions are chosen per execution. A *model* is a plan that can be copied for
+another tenant, which is a role or schema whose tables have the same definitions.
+"""
 
 from __future__ import annotations
 
@@ -75,9 +80,12 @@ class PlanCache:
         self.commands: LruCache[Prepared] = LruCache(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and similar commands. They are separate, so that varying values and names cannot evict plans."""
         self.models = Models(size_max)
-        """The plans and forms again, indexed so that other tenants can find them."""
+        """The entries of `plans` and `forms`, indexed so that other tenants can find and copy them."""
         self.copies: LruCache[Prepared | TemplatePlans] = LruCache(self.copies_max)
-        """Models bound to one tenant's tables. They are separate, so that many tenants cannot evict other plans."""
+        """The copies of models for particular tenants.
+
+        They are separate, so that many tenants cannot evict other plans.
+        """
         self._shapes: LruCache[tuple[StoredRelation, Shape | None]] = LruCache(self.copies_max)
         self.under_way: dict[object, Signal] = {}
         """The keys whose plans are currently being built."""
@@ -87,7 +95,7 @@ class PlanCache:
         return self.plans.count() + self.forms.count()
 
     def shape_of(self, relation: StoredRelation, schema: str) -> Shape | None:
-        """Return the shape of a relation, which is computed once per descriptor."""
+        """Return a relation's shape (its definition without oids or schema name), computed once per descriptor."""
         known = self._shapes.get((relation.id, schema))
         if known is None or known[0] is not relation:
             known = relation, shape_of(relation, schema)

@@ -16,7 +16,7 @@ DEFINITION: Final = "definition"
 STATISTICS: Final = "statistics"
 
 SETS_OF_MAPS: Final[dict[str, Any]] = {"routines": RoutineIndex, "user_types": UserTypes}
-"""Each slot of these objects is a map, whose lookups are recorded like those in the snapshot's own maps."""
+"""The parts of a snapshot whose attributes are all maps. Lookups in them are recorded like the snapshot's own."""
 _WHOLE: Final = [name for name in SETS if name not in SETS_OF_MAPS]
 _INNER_MAPS: Final = [f"{name}.{slot}" for name, kind in SETS_OF_MAPS.items() for slot in kind.__slots__]
 MAP_OF: Final[dict[str, Any]] = {name: attrgetter(name) for name in [*MAPS, *_INNER_MAPS]}

@@ -18,13 +18,13 @@ from shardforge.sql.session.plan_cache.tables_used import TableUse
 
 
 class Outline:
-    """The input for planning a statement for specific partitions. It owns those plans, which are freed with it."""
+    """A bound statement, and the plans built from it for specific partitions. The plans are freed with the outline."""
 
     def __init__(self, bound: BoundStatement, choice: PartitionChoice) -> None:
         self.bound = bound
         self.choice = choice
         self.combinations = 0
-        """The number of multi-partition plans that it has needed."""
+        """The number of multi-partition plans that this outline has needed."""
         self.numbers: dict[object, int] = {}
         """Maps a set of partitions to the number of its plan in `PartitionPlans`."""
         self.plans: dict[int, tuple[object, PartitionPlan]] = {}

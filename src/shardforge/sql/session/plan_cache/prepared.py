@@ -38,15 +38,15 @@ class Prepared:
     dependencies: Dependencies
     declared_types: tuple[int, ...] = ()
     by_sql: bool = False
-    """Whether it was created by PREPARE rather than by the protocol."""
+    """Whether the statement was created by PREPARE rather than by the protocol."""
     locks: tuple[TableUse, ...] = ()
-    """The tables to lock before it runs."""
+    """The tables to lock before the statement runs."""
     constants: tuple[Any, ...] | None = None
     """The values of the literals that were turned into parameters. They are the executable's arguments."""
     variables: Variables | None = None
     """The variables of the routine that contains the statement."""
     needs: tuple[Need, ...] = ()
-    """The privileges that it requires."""
+    """The privileges that the statement requires."""
     parameter_domains: Mapping[int, int] = field(default_factory=dict)
     """The domains that were declared as parameter types, by parameter position."""
     steps: tuple[Step, ...] | None = None
@@ -56,23 +56,27 @@ class Prepared:
     cell_readers: tuple[tuple[int, CellReader], ...] = ()
     """In a plan shared by `values_plans`: for each constant, the number of a long VALUES list and its reader."""
     origin: Prepared | None = None
-    """The cached statement whose plan it shares."""
+    """The cached statement whose plan this one shares."""
     tally: Tally | None = None
     """The metrics of its executions, and of those of the statements that share its plan."""
     reads: bool = False
-    """Whether it reads at a snapshot; see `reads_rows`."""
+    """Whether the statement reads at a snapshot; see `reads_rows`."""
     part: str | None = None
-    """Which part of its text it is, such as the query of DECLARE. Empty for the whole, None if the plan is not shared.
+    """The part of the text that this statement represents, such as the query of DECLARE.
 
-    The text and the part together determine the parse tree.
+    It is empty for the whole text, and None if the plan is not shared. The text and the part together determine the
+    parse tree.
     """
     miss: str = ""
-    """The reason for the plan cache miss, until its tally has counted it."""
+    """The reason for the plan cache miss. Cleared once `tally` has counted the miss."""
     gathered: Lifted | None = None
-    """If its plan takes parameter lists as arrays, how its own parameters map to those of the plan."""
+    """If the plan takes parameter lists as arrays, the mapping from the statement's parameters to the plan's."""
     known_route: Route | None = None
     outline: Outline | None = None
-    """Set until its partitions have been chosen. Its own executable must not run until then."""
+    """Set for a statement on partitioned tables until its partitions are chosen.
+
+    `executable` must not run until then.
+    """
     is_chosen: bool = False
     """Whether its plan covers only the partitions for the values `chosen_for`, or for any values if that is None."""
     calls_see_writes: bool = True
@@ -80,7 +84,7 @@ class Prepared:
     chosen_for: Sequence[Any] | None = None
 
     def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
-        """Return one execution of an outline, with the plan for its values."""
+        """Return a copy of this statement for one execution, with the plan for the partitions that `values` select."""
         made = self.for_statement(self.statement, self.constants)
         made.parameter_types, made.gathered, made.origin = self.parameter_types, self.gathered, self.origin
         made.executable, made.dependencies, made.locks, made.known_route = plan
@@ -88,7 +92,7 @@ class Prepared:
         return made
 
     def route(self) -> Route:
-        """Return its plan's routing state."""
+        """Return the state that is needed to send this plan to a shard's leader for execution."""
         planned = self if self.is_chosen else self.origin or self
         if planned.known_route is None:
             assert self.executable is not None, "only a plan is routed"

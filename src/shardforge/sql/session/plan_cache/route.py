@@ -1,4 +1,8 @@
-"""Per-plan state for routing to shard leaders: the codecs for parameters and rows, and a backoff per node."""
+"""Per-plan state for *routing*, in which a session sends a short statement to its shard's leader to run there.
+
+The state consists of the codecs for parameters and rows, and a backoff per node. A leader may decline a statement,
+which the session then runs itself. The backoff avoids wasting calls on a node that keeps declining.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ _ALWAYS_SENT: Final = frozenset(
 
 
 class Backoff:
-    """The backoff of one plan at one node. Each consecutive decline doubles the executions that skip routing."""
+    """The backoff of one plan at one node. Each consecutive decline doubles the number of executions not routed."""
 
     def __init__(self) -> None:
         self.is_known = False

@@ -1,8 +1,8 @@
 """Caches plans by statement template, and converts a statement's literals into the parameters of such a plan.
 
-A template is a statement's text with its literals removed. It maps to a `TemplatePlans`, which records the literals
-that cannot be parameterized. The values of those literals select a `TemplatePlan`, which runs with the remaining values
-as its parameters.
+A template is a statement's text with its literals removed, and `Lifted` holds the removed values. Each template maps to
+a `TemplatePlans`, also called a *form*, which records the literals that cannot be parameterized. The values of those
+literals select a `TemplatePlan`, which runs with the remaining values as its parameters.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class TemplatePlans:
 
     kept: tuple[int, ...] | None
     dependencies: Dependencies
-    """While these are valid, the set of unparameterized literals stays the same."""
+    """While these dependencies are valid, the set of unparameterized literals stays the same."""
     limits: tuple[int, ...] = ()
     """The indexes of the literals that are LIMIT counts."""
     plans: dict[tuple[Value, ...], list[tuple[list[int], TemplatePlan]]] = field(default_factory=dict)

@@ -45,7 +45,7 @@ async def reach(session: SessionState, oid: int, known: PlannedPartition | None,
             break
         plan = None
     if not session.has_same_catalog():
-        session.statement_context()  # its constraints may call a newly created function
+        session.statement_context()  # the partition's constraints may call a new function
     transaction = session.transaction()
     if transaction.isolation is not Isolation.READ_COMMITTED and 0 < transaction.snapshot < store.changed:
         older = older_snapshot.without_newer_indexes(session, plan.locks, transaction.snapshot)

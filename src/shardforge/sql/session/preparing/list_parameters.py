@@ -1,4 +1,8 @@
-"""Turns each list that `parse.list_lengths` has shortened into an array parameter, so one plan serves any length."""
+"""Turns lists such as `IN (1, 2, 3)` into array parameters, so that one plan serves lists of any length.
+
+`parse.list_lengths` shortens each list to two elements before the statement is bound. `with_arrays` then finds those
+two parameters in the bound tree, and replaces them with one array parameter.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Computes a statement's plan cache keys, and looks up its plan. Plans are stored under the same keys."""
+"""Computes a statement's plan cache keys, and looks up its plan. Plans are stored under the same keys.
+
+`find` tries the following, in order:
+
+1. A short command, such as BEGIN or SET, by its text.
+2. A plan for the statement's exact text.
+3. A plan for its *template*, which is the text with its literals removed (*lifted*) to become parameters.
+4. A copy of a plan that was built for another *tenant*, a role or schema whose tables have the same definitions.
+
+A plan's key includes a `scope`: the database, search path and settings under which its names were resolved.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +44,12 @@ class Request:
         self.part = part
         """The part of the text to plan, such as the query of DECLARE. Empty for the whole statement."""
         self.lifts = lifts and not types
-        """Whether its literals may become parameters."""
+        """Whether the statement's literals may become parameters."""
         self.gathers = lifts and not part
-        """Whether its lists may become arrays. Not for a part, whose tree cannot be rebuilt from different text."""
+        """Whether the statement's lists may become arrays.
+
+        Never for a part, whose tree cannot be parsed from other text.
+        """
         self._is_read = False
         self._found: tuple[str, tuple[Value, ...]] | None = None
 
@@ -86,7 +99,7 @@ class Request:
         return form is not None and form.kept is None and session.holds(form.dependencies)
 
     def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
-        """Return the key under which the template's `Form` is stored."""
+        """Return the key under which the template's `TemplatePlans` is stored."""
         return lifted.template, tuple([place for place, _ in lifted.lists]), lifted.types, self.part, scope
 
 
@@ -118,7 +131,7 @@ def _find_copy(session: SessionState, request: Request, names: NameScope) -> Pre
         plan = tenant_plans.find_for_template(session, partial(request.template_key, lifted), lifted)
         if plan is not None:
             return plan.with_values(text, request.types, lifted, session.settings)
-        # Whether these lists could become arrays is recorded only for the model's tenant, so try both.
+        # Only the original plan's tenant has recorded whether these lists can become arrays, so try padded lists too.
         lifted = request.with_padded_lists() if lifted.lists and lifted.types is None else None
     known = tenant_plans.find_for_text(session, request.text_key)
     return None if known is None else known.for_statement(Statement(known.node, text), None)
@@ -129,7 +142,7 @@ def _find_command(session: SessionState, request: Request) -> Prepared | None:
     if command is None and not request.types:
         command = named_commands.find(session, request.text)
         if command is not None:
-            keep_command(session, request, command)  # some drivers do reuse names
+            keep_command(session, request, command)  # some drivers reuse savepoint or cursor names
     return command
 
 
@@ -146,7 +159,7 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
         # Comments often identify the application's request, so monitoring must not show another statement's text.
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
     if request.lifts and len(text) > LONG_TEXT:
-        takes_long()  # a declined attempt followed by a retry would scan the text twice
+        takes_long()  # move to a task now, or the long text would be scanned twice
     if request.lifts and is_long_change(text):
         short = marked(text)
         if short is not None and short.has_values:

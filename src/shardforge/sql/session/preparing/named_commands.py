@@ -22,7 +22,11 @@ _NAMED: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
-"""An unquoted name must contain a digit, which rules out keywords. A longer name would be truncated with a notice."""
+"""Matches a command and its name.
+
+An unquoted name must contain a digit, which rules out keywords. A name of over 63 characters does not match, because
+the parser must truncate it and send a notice.
+"""
 _NAME_FIELDS: Final = {"TransactionStmt": "savepoint_name", "ClosePortalStmt": "portalname", "FetchStmt": "portalname"}
 
 

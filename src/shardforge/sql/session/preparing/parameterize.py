@@ -64,7 +64,7 @@ def prepare(
     if statement.marked is not None and not lifted.lists:  # its tree has no nodes for the literals of a long list
         return None
     plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
-    # Padded lists.
+    # The lists could not become arrays, so retry with each element of the padded lists as its own parameter.
     if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:
         plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
     if plan is None or lifted is None:
@@ -79,7 +79,8 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
     if form is not None and form.kept is None and session.holds(form.dependencies):
         return None
     if form is None and len(lifted.values) > LITERALS_MAX:
-        # Binding it twice is slow, and a batch with NULLs or booleans among its values rarely repeats its template.
+        # Binding so many literals twice is slow, so plan the template only if it recurs. A batch with NULLs or booleans
+        # among its values rarely repeats its template.
         forms.put(key, TemplatePlans((), dependencies))
         return None
     plan = None if form is None else form.plan_for(lifted)
@@ -147,7 +148,7 @@ class Parameterization:
         return TemplatePlans((), self.catalog.dependencies), TemplatePlan(prepared, ())
 
     def plan(self) -> tuple[TemplatePlans, TemplatePlan] | None:
-        """Return a form that records the unparameterized literals, and a plan for any values of the others.
+        """Return a `TemplatePlans` that records the unparameterized literals, and a plan for any values of the others.
 
         Returns None if no plan can be shared. Raises binding errors.
         """

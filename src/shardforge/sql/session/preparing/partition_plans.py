@@ -26,7 +26,10 @@ from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.state import SessionState
 
 COMBINATIONS_MAX: Final = 32
-"""A statement that has needed this many combinations of partitions will probably keep needing new ones."""
+"""After a statement has needed this many combinations of partitions, it may use one plan for all partitions.
+
+Such a statement will probably keep needing new combinations.
+"""
 PLANNING_FACTOR: Final = 32
 """Planning one partition costs about as much as locking and skipping this many in a plan for all partitions."""
 

@@ -18,7 +18,7 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.control import check_failed_block
 
 TREES_MAX: Final = limits.declare(__name__, "TREES_MAX", 32, small=2)
-"""A longer script is not parsed as a whole, because a parse tree takes a hundred times the memory of its text."""
+"""Maximum number of statements that are parsed together. A parse tree takes 100 times the memory of its text."""
 
 
 async def statements(session: SessionState, text: str) -> AsyncIterator[Prepared]:
@@ -55,7 +55,10 @@ def _has_many_semicolons(text: str) -> bool:
 
 
 def _one_by_one(session: SessionState, text: str, spans: list[tuple[int, int]]) -> Iterator[Prepared]:
-    """Check the syntax of all statements without keeping their trees. Those that miss the plan cache are reparsed."""
+    """Check the syntax of all statements without keeping their trees, and then yield each one prepared.
+
+    A statement that misses the plan cache is parsed again.
+    """
     checked = []
     for start, end in spans:
         statement = _parse_one(text[start:end], start)

@@ -1,4 +1,9 @@
-"""Builds plans after a plan cache miss, caches those that can be shared, and counts the reason for each miss."""
+"""Builds plans after a plan cache miss, caches those that can be shared, and counts the reason for each miss.
+
+If possible, the plan is built with the statement's literals as parameters (`parameterize`, `values_plans`). Otherwise
+it is cached under the statement's exact text. A session waits for a plan that another session is already building. A
+*part* is a statement nested in another one, such as the query of DECLARE.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Publishes new plans as models for other tenants, and copies a model for a tenant (see `plan_cache.tenants`)."""
+"""Shares plans between *tenants*, which are roles or schemas whose tables have the same definitions.
+
+`offer` publishes a newly built plan as a *model*. After a plan cache miss, `find_for_text` and `find_for_template` look
+for a model of the same statement that matches the tenant's catalog. They copy it with the tenant's own tables and cache
+the copy. See `plan_cache.tenants` for the matching rules.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,7 @@ from shardforge.sql.session.settings.values import without_tenant
 from shardforge.sql.session.state import SessionState
 
 TEXT_MAX: Final = LONG_TEXT
-"""The plan of a longer statement is freed incrementally, which a reference from a model would prevent."""
+"""Longer statements get no model, because a model's reference would keep their plan from being freed incrementally."""
 
 
 class _Family(NamedTuple):
@@ -129,7 +134,8 @@ def _copy_of_any(
         if copy is not None and session.is_fresh(copy.prepared):  # a temporary table may shadow one of its tables
             models.put(family.key, model)
             if model.qualifier == family.qualifier:
-                # A lookup would have to parse the text. The statement log checks the tally's user.
+                # Share the model's metrics, because looking them up would require parsing the text. The statement log
+                # checks that they belong to the right user.
                 copy.prepared.tally = model.prepared.tally
             session.instance.telemetry.plan_cache_copies_total += 1
             return copy

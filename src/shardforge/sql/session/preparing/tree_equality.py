@@ -30,7 +30,7 @@ class Comparison:
     different: set[int] = field(default_factory=set)
     """The indexes (from 0) of the parameters at which the trees differ."""
     conversions: dict[int, tree.Expression] = field(default_factory=dict)
-    """The conversions at positions where the other tree has a constant, by id()."""
+    """The casts of parameters at positions where the other tree has a constant, by id()."""
 
 
 def compare(exact: Any, general: Any, params: Sequence[Any]) -> Comparison:

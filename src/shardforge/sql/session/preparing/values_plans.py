@@ -64,7 +64,7 @@ def prepare(
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in filter(None, noted)])
     session.instance.plans.plans.put(shared, made)
     forms = [form for found in marked.lists.values() if isinstance(found, LongValues) for form in found.forms]
-    # The later check sees only the marked text, without the cells.
+    # The check for schema names that precedes a copy sees only the text without the cells, so check the cells here.
     if not any(may_name_objects(form.text) for form in forms):
         tenant_plans.offer(session, shared, marked.text, made)
     return made.for_statement(Statement(made.node, statement.text), constants)

@@ -1,8 +1,8 @@
 """Detects whether a query that scans no table still returns information from the catalog. PURE.
 
-Such a query takes no snapshot, so nothing else would detect that its process may have missed DDL. Health probes and
-monitoring queries must keep working in that situation, so this module distinguishes them from queries that need an
-up-to-date catalog. It is used only by a process whose catalog may be stale.
+Admission calls `shows_definitions` in a process whose catalog may be stale. A query without tables takes no snapshot,
+so nothing else would detect that the process has missed DDL. If the query depends on the catalog, it must wait for an
+up-to-date one. Other queries, such as health probes and monitoring queries, must keep working.
 """
 
 from __future__ import annotations

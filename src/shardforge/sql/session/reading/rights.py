@@ -1,11 +1,11 @@
-"""Enforces that reading rows of another time requires the privileges and policies of both times. PURE.
+"""Enforces that a read at a past timestamp passes the privileges and policies of both then and now. PURE.
 
-A statement is bound against one catalog, and checked against it as usual. `require` checks it against a second catalog.
-That is the past catalog for `shardforge.as_of_system_time`, imported snapshots and change feeds, and the current
-catalog for follower reads, which are bound against the past. It rejects anything that the second catalog might have
-hidden:
+A statement is bound against one catalog, and checked against it as usual. `require` checks the statement against a
+second catalog. For `shardforge.as_of_system_time`, imported snapshots and change feeds, the second catalog is the past
+one. For follower reads, which are bound against the past, it is the current one. `require` rejects any read that the
+second catalog might have forbidden:
 
-- The user must exist in it, with SELECT on the columns and USAGE on the schema, and its SET ROLE must be allowed.
+- The user must exist in that catalog, with SELECT on the columns and USAGE on the schema. Its SET ROLE must be allowed.
 - The policies that the statement applies must be at least as strict as those in the second catalog.
 - A view or a SECURITY DEFINER function confers its owner's privileges only if it is identical in both catalogs.
   Otherwise the user needs its own privileges on the underlying tables.
@@ -128,7 +128,7 @@ class _Comparison:
                 raise _differs(table, "It is a partition or child of another table at only one of the two times.")
 
     def require_as_bound(self, reads: Sequence[Need]) -> None:
-        """Require that each role has, in the other catalog too, the privileges that the statement uses it for."""
+        """Require that each privilege that the statement uses is held by the same role in the other catalog too."""
         self._require_definers()
         for need in reads:
             found = self._bound.relation_by_id(need.oid)

@@ -1,7 +1,8 @@
 """Implements stale reads: follower reads, and reads on a node that has no quorum.
 
-In this module, *standby* means a node without a quorum, not a standby cluster. Both kinds of session are read-only. On
-a standby, reads are rejected if the session's consistency level does not allow data of that age.
+Both kinds of session are read-only. They read local replicas at a *closed timestamp*, at or below which nothing more
+can commit. In this module, *standby* means a node without a quorum, not a standby cluster. On a standby, reads are
+rejected if the session's consistency level does not allow data of that age.
 
 A statement takes the latest closed timestamp and the catalog at that timestamp, without waiting in between. A
 REPEATABLE READ transaction, or a transaction block with an open cursor, keeps both for its later statements.
@@ -199,7 +200,7 @@ class StaleReading:
         self.schema = None
         if not self._instance.standby:  # a standby receives nothing newer, and `check` has checked the age
             await self._wait()
-            # It may be allowed once bound against the newer definitions.
+            # The statement may be allowed once it is bound against the newer definitions, so wait for those.
             if self.refusal(refreshed(prepared)) is not None:
                 await self._store.wait_ready(self._age_us_max(), self._newest().changed)
         # Nothing below actually suspends, so the timestamp and the catalog are consistent with each other.

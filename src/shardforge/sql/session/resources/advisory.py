@@ -2,8 +2,9 @@
 
 A session-level lock is held until it is unlocked. It is reference counted and survives a rollback. A transaction-level
 lock is held until the transaction ends. It is not counted, and ROLLBACK TO releases those acquired since the savepoint.
-The controller's lock table (`shared.advisory_table`) records the session as the holder of both kinds, so they never
-conflict with each other.
+
+Locks are granted by the controller, the process that manages the cluster. Its lock table (`shared.advisory_table`)
+records the session as the holder of both kinds, so a session's own locks never conflict with each other.
 
 Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 """
@@ -60,7 +61,7 @@ class SessionLocks:
 
         Raises: 53200; 40P01 and 55P03 as for row locks; 57P03 if there is no controller.
         """
-        if self._session.instance.standby:  # locks are local only if the client explicitly asked for a follower
+        if self._session.instance.standby:  # only an explicit follower session may use local locks
             raise ConsensusError(
                 "this node cannot reach a majority of the cluster, which an advisory lock needs",
                 hint="Connect to another node.",

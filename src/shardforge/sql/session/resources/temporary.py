@@ -1,7 +1,7 @@
 """Manages a session's temporary objects, which live in a per-session schema and are dropped when it ends.
 
-The session does not wait for the drop, which an internal session performs in the background. The controller drops the
-schemas left behind by the sessions of a dead process.
+The session does not wait for the drop, which an internal session performs in the background. The controller, which is
+the process that manages the cluster, drops the schemas left behind by the sessions of a dead process.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ async def discard(session: SessionState, execute: Callable[[str], Awaitable[obje
     """Run DISCARD TEMP: drop the temporary objects in the session's transaction."""
     name = schema_of(session)
     if name:
-        with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # its owner
+        # The superuser owns the schema.
+        with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):
             await execute(f"DROP SCHEMA {name} CASCADE")
 
 

@@ -83,7 +83,7 @@ class Cursor:
         self.binary = binary
         """Whether FETCH in a simple query returns binary values. In the extended protocol, Bind decides."""
         self.survives = False
-        """Whether it was committed WITH HOLD. It is then fully materialized, and survives later rollbacks."""
+        """Whether the cursor was committed WITH HOLD. It is then fully materialized, and survives later rollbacks."""
         self.scroll = scroll
         self._source = source
         self._width = len(self.columns) if self.places else None

@@ -37,7 +37,7 @@ class Parked(ABC):
 
     @property
     def waits(self) -> bool:
-        """Always True. Distinguishes it from an `Outcome` in code that imports neither class."""
+        """Always True. Distinguishes a parked statement from an `Outcome` in code that imports neither class."""
         return True
 
     def begin(self, waiter: Callable[[], None] | None) -> None:

@@ -51,7 +51,7 @@ class NameScope:
         if present is not None:
             access = at_both_times(catalog, access, access_of(present, settings.acting_role(present)))
         self.access = access
-        """Like `bound_access`, minus the privileges that have been revoked since."""
+        """Like `bound_access`, minus the privileges that have been revoked since this catalog version."""
         self.temporary = temporary
         """The session's temporary schema, once it has one."""
         self.shared: NameScope | None = None

@@ -48,7 +48,7 @@ FACTS: Final = {
     "wal_segment_size": "64MB",
     "wal_sync_method": "fdatasync",
 }
-"""These values describe what ShardForge actually does."""
+"""The parameters whose values describe what ShardForge actually does."""
 
 WITHOUT_COUNTERPART: Final = {
     "archive_cleanup_command": "",
@@ -188,4 +188,4 @@ WITHOUT_COUNTERPART: Final = {
     "wal_writer_delay": "200ms",
     "wal_writer_flush_after": "1MB",
 }
-"""These tune parts of PostgreSQL that do not exist here. They keep its defaults, because monitors divide by them."""
+"""The parameters of PostgreSQL features that do not exist here. They keep its defaults, as monitors divide by them."""

@@ -1,4 +1,8 @@
-"""Holds a session's settings, and implements SET, SET LOCAL and their rollback at the end of a transaction."""
+"""Holds a session's settings, and implements SET, SET LOCAL and their rollback at the end of a transaction.
+
+Each parameter has three values: `_reset` is what RESET restores, `_session` is what remains after the transaction
+commits, and `_current` also includes SET LOCAL. `_undo` logs the previous values for rollbacks and savepoints.
+"""
 
 from __future__ import annotations
 
@@ -284,7 +288,10 @@ class Settings:
         self._put(name, kept, local=local)
 
     def _check_commit_key(self, key: str, *, for_transaction: bool) -> None:
-        """Reject changing the key. COMMIT records only one, so a retry under a dropped key would apply twice."""
+        """Raise if a commit key (an idempotency key) is set for the whole session, or is changed in a transaction.
+
+        COMMIT records only one key, so a retry under a replaced key would be applied twice.
+        """
         if key and not for_transaction:
             message = f'parameter "{COMMIT_KEY}" can only be set for one transaction'
             raise QueryError(message, "55P02", hint="Use SET LOCAL.")
@@ -545,7 +552,7 @@ def _is_only_kept(name: str) -> bool:
 
 
 def _lowered(name: str) -> str:
-    """Convert a name to lower case. A custom parameter's name can be arbitrarily long."""
+    """Convert a name to lower case, in slices if it is long. A custom parameter's name can be arbitrarily long."""
     return ascii_lower(name) if len(name) <= sliced.STRETCH else sliced.changed(name, ascii_lower)
 
 

@@ -11,6 +11,6 @@
     audit_quota       limits the audit lines that unauthenticated clients can cause
     logs              the counters and files of this process's Raft logs
 
-Invariant: a process is considered alive until it is removed from the roster. An unresponsive process keeps its locks,
-and messages to it are not dropped.
+Invariant: a process is considered alive until it is removed from the roster, the cluster's list of live processes. An
+unresponsive process keeps its locks, and messages to it are not dropped.
 """

@@ -1,5 +1,10 @@
 """The client side of advisory locks: requests them from the controller, and reports them to a new controller.
 
+The *controller* is the process that manages the cluster, and holds the lock table in memory (`advisory_table`). A new
+controller rebuilds the table with a *lock reclaim*: it asks every process on the *roster*, the list of live processes,
+for the locks that it holds. Each process then also resends its pending requests. An *incarnation* is the number that
+identifies a process on the roster.
+
 In the controller's own process, acquiring a free lock and releasing it are direct calls on the lock table.
 """
 
@@ -132,7 +137,7 @@ class AdvisoryClient:
             self._send(Hold(self._term, session, key, strength))
 
     def unsettled(self) -> asyncio.Future[None] | None:
-        """Return a future that completes when the controller has received all messages so far, or None if it has."""
+        """Return a future for the delivery of all messages to the controller, or None if all were delivered."""
         return None if self._links is None else self._links.delivery(self._controller)
 
     async def settle(self) -> None:
@@ -209,7 +214,7 @@ class AdvisoryClient:
 
 
 async def _roster_of(store: Store, term: int) -> list[int]:
-    """Return the live incarnations. The lease proves that none of them was admitted by a later controller."""
+    """Return the incarnations on the roster, read under this term's lease so that no later controller admitted any."""
     while True:
         with suppress(DatabaseError):
             await store.membership.refresh()

@@ -1,7 +1,9 @@
-"""The controller's in-memory table of advisory locks, which lasts for one Raft term.
+"""The in-memory table of advisory locks on the controller, the process that manages the cluster for one Raft term.
 
-Nothing is persisted, because each process knows which locks its sessions hold. A new controller starts with a lock
-reclaim, in which every process reports its locks. From then on that process ignores earlier controllers.
+Nothing is persisted, because each process knows which locks its sessions hold. A new controller starts with a *lock
+reclaim*. It sends `LockReclaim` to every process, which answers with a `Hold` for each lock and then `Reported`, and
+from then on ignores earlier controllers. A lock is requested with `Take`, granted with `Taken` and released with
+`Hold`. Processes are identified by their *incarnation*, a number that changes whenever a process rejoins the cluster.
 
 Invariant: no lock is granted until every process has either reported its locks or been declared dead.
 """

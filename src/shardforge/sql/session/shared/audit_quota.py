@@ -1,7 +1,7 @@
 """Limits how much of the audit log unauthenticated clients can fill. PURE: the caller passes the time.
 
-A full log blocks all audited work, so their lines have a quota per interval and per file. Lines over the quota are only
-counted, and reported in a summary line.
+A full log blocks all audited work, so the lines of such clients have a quota per interval and per file. Lines over the
+quota are only counted, and reported in a summary line.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ CLIENT_BYTES: Final = INTERVAL_BYTES // 4
 """The quota of one address per interval, so that a flood from one address cannot hide other clients."""
 FILE_PART: Final = 32
 FILE_BYTES_MAX: Final = 128 << 20
-"""The quota per file is its maximum size over `FILE_PART`, capped at this. Summaries may use as much again."""
+"""Cap on the quota per file, which is the file's maximum size divided by `FILE_PART`. Summaries get as much again."""
 CLIENTS_MAX: Final = 10
 """Maximum number of addresses listed in a summary."""
 

@@ -1,8 +1,11 @@
 """Implements LISTEN and NOTIFY within one process: listeners, uncommitted notifications, and inboxes.
 
-All of this state is in memory. The `notifications` module connects it to the other processes. A transaction's
-notifications are sent once its commit is certain, and its LISTEN takes effect at the same time. `commit_order` holds
-them back until no earlier commit can arrive.
+All of this state is in memory. The `notifications` module connects it to the other processes. A transaction's LISTEN
+takes effect when it commits. Its notifications go through these steps:
+
+1. `prepare` *announces* the commit before it has a timestamp, so that later commits wait for it.
+2. `conclude` passes the notifications to their listeners once the commit is certain, or withdraws the announcement.
+3. `commit_order` holds them back until no earlier commit can arrive, and they then enter the listeners' inboxes.
 
 Each session has an inbox, which its connection drains between transactions (`server.pgwire.delivery`). A sender never
 waits for a listener. Instead, a session whose inbox overflows is terminated.
@@ -110,7 +113,10 @@ class _Unread:
     def __init__(self, rest: Iterator[Notification], bytes_of: dict[str, int]) -> None:
         self.rest = rest
         self.bytes_of = bytes_of
-        """The unread size by channel, for the channels that it listens to. Never empty while in an inbox."""
+        """The unread size of each channel that the listener listens to.
+
+        Never empty while this object is in an inbox.
+        """
 
 
 class _Arrival:
@@ -200,7 +206,10 @@ class Channels:
         return []
 
     def conclude(self, outgoing: Outgoing, sender: SessionChannels | None, *, committed: bool) -> Deliveries:
-        """Deliver a commit's notifications, or withdraw its announcement. A `sender` waits to receive its own."""
+        """Deliver a commit's notifications, or withdraw its announcement.
+
+        Returns a future for `sender` to await if it listens to these notifications itself and they are being held back.
+        """
         assert outgoing.transaction or not (committed and outgoing.notifications), "each commit is announced"
         self._unstamped.pop(outgoing, None)
         if not committed:
@@ -225,7 +234,7 @@ class Channels:
             self.undecided -= 1
             withdrawal.cancel()
             if committed and outgoing.transaction is not None:
-                self.prepare(outgoing, outgoing.transaction)  # in case it was withdrawn
+                self.prepare(outgoing, outgoing.transaction)  # the announcement may have been withdrawn
             self.conclude(outgoing, None, committed=committed)
 
         return decided
@@ -251,7 +260,10 @@ class Channels:
         return arrival
 
     def _raise_floors(self) -> None:
-        """Raise the floors of commits that have not prewritten yet, since they will get later timestamps (rule R1)."""
+        """Raise the floors (lower bounds on the timestamps) of announced commits that have not begun to prewrite.
+
+        These commits will get later timestamps than any that has arrived (rule R1).
+        """
         for outgoing, transaction in list(self._unstamped.items()):
             if transaction.is_open or transaction.state is TxnState.COMMITTING:
                 self.order.expect(outgoing, self.order.newest)

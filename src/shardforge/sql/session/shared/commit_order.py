@@ -1,9 +1,9 @@
 """Releases notifications in the order of their commit timestamps. PURE.
 
-A sender announces a commit before allocating its timestamp. That timestamp is therefore higher than any that had
-arrived here by the time of the announcement. The highest of those is the announcement's *floor*. A commit that has
-arrived is held back while any announced commit has a floor below its timestamp, because that commit may still turn out
-to be earlier.
+A sender announces a commit (`expect`) before allocating its timestamp. That timestamp is therefore higher than all
+timestamps that had arrived here by then, and the highest of those is called the announcement's *floor*. A commit that
+has arrived (`add`) is held back while any announced commit has a floor below its timestamp, because the announced
+commit may still turn out to be earlier. `release` returns the commits that no longer have to wait.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class CommitOrder[T]:
         """The highest timestamp that has arrived."""
         self._floors: dict[Hashable, int] = {}
         self._held: list[tuple[int, int, T]] = []
-        """A heap by timestamp, and then by order of arrival."""
+        """The commits that are held back, as a heap ordered by timestamp and then by arrival."""
         self._arrivals = 0
         self._deadlines: deque[tuple[float, int]] = deque()
         """The deadline for releasing each held timestamp, in order of arrival."""
@@ -41,7 +41,10 @@ class CommitOrder[T]:
         self._floors.pop(key, None)
 
     def try_pass(self, timestamp: int) -> bool:
-        """Fast path for `add` and `release` when no other commit is held or expected. Otherwise returns False."""
+        """Record a commit and return True if it can be delivered at once, because no other commit is held or expected.
+
+        Otherwise nothing changes, and the caller must use `add` and `release`.
+        """
         if self._held or self._floors:
             return False
         if timestamp > self.newest:

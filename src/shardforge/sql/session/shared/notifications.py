@@ -1,12 +1,13 @@
 """Implements LISTEN and NOTIFY across processes.
 
-Each process sends all others the channels that it listens to, and a committing process sends notifications to those
-that want them. A process that joined earlier and has not sent its channels yet receives all notifications.
+Each process sends the channels that it listens to (`Listens`) to all others on the *roster*, the list of live
+processes. A committing process sends its notifications (`Piece`) to those that listen. A process that joined earlier
+and has not sent its channels yet receives all notifications.
 
 Each commit is also announced to those processes in advance, so that they can deliver in commit order (`commit_order`).
 A commit may already be in progress when a process starts listening to a new channel. The committing process then
 announces it late, and afterwards sends a *receipt*, which confirms that all such commits have been announced. Release
-0.6.0 ignores announcements and receipts, because they use its own message types with empty content.
+0.6.0 ignores announcements and receipts, because they are sent as message types that it knows, with empty content.
 
 Invariant: a listener either receives every notification that is committed after its LISTEN was acknowledged, or its
 session is terminated. A process can die between a commit and sending its notifications, so its death terminates all
@@ -85,7 +86,10 @@ class _Peer:
 
     def __init__(self, channels: set[tuple[str, str]] | None) -> None:
         self.channels = channels
-        """None if its channels are not known yet, so it may be listening to any."""
+        """The (database, channel) pairs that the process listens to.
+
+        None if unknown, in which case it may listen to any.
+        """
         self.announces = True
         self.commits: set[int] = set()
         """The ids of its announced commits."""
@@ -100,9 +104,10 @@ class _Peer:
 
 
 class _Receipt:
-    """An outstanding receipt.
+    """A receipt that has been requested and has not arrived.
 
-    It is a placeholder for the commits that will be announced late, and holds their floor.
+    It is a placeholder in `CommitOrder` for the commits that will be announced late. `floor` is the lower bound on
+    their timestamps.
     """
 
     def __init__(self, floor: int) -> None:
@@ -207,7 +212,11 @@ class ClusterChannels(Channels):
         self._greet(may_listen=False)
 
     def _greet(self, *, may_listen: bool) -> None:
-        """Send all local channels to new processes. A LISTEN in a process that joined later waits to reach this one."""
+        """Send all local channels to the processes that are new to this one.
+
+        `may_listen` is true for processes that joined earlier, whose channels are unknown. One that joined later has no
+        acknowledged listeners yet, because its LISTEN waits until this process has received the channel.
+        """
         for incarnation in self._membership.roster:
             if incarnation not in self._peers and incarnation != self._membership.incarnation:
                 self._peers[incarnation] = _Peer(None if may_listen else set())

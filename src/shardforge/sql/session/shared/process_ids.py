@@ -15,7 +15,7 @@ Their catalog includes the temporary schemas of ordinary sessions, so with an eq
 schemas as their own.
 """
 _STRIDE: Final = 4099
-"""Each incarnation starts at a different offset, so that a restarted node does not immediately reuse its ids."""
+"""Each run of a process (incarnation) starts this many ids later, so that a restarted node does not reuse its ids."""
 
 
 class ProcessIds:

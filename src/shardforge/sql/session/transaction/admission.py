@@ -1,16 +1,20 @@
 """Implements *admission*: the check that a statement's plan matches the rows that it will read (rules R8 and R9).
 
 A statement is admitted when the user may run it, its tables are locked, and its plan was built from the definitions
-that match its snapshot. This is the only module that checks this. The general path waits until that is true (`admit`).
-A fast path declines if it would have to wait (`try_admit`). At READ COMMITTED a fast path has no snapshot, so it must
+that match its snapshot. No other module checks these conditions. The general path waits until they hold (`admit`). A
+fast path declines if it would have to wait (`try_admit`). At READ COMMITTED a fast path has no snapshot, so it must
 check again after every wait for a leader (`is_still_admitted`).
 
-The plan comes first, because it lists the tables to lock, and the snapshot must be newer than those locks. Allocating
-the snapshot brings this process's catalog up to that timestamp (`Transaction.definitions`). If that changes anything,
-the statement is replanned.
+The order of the steps matters:
+
+1. The statement is planned, because the plan lists the tables to lock.
+2. The tables are locked.
+3. The snapshot is allocated, which brings this process's catalog up to that timestamp (`Transaction.definitions`).
+4. If the catalog has changed, the statement is replanned.
 
 A statement that reads at a past timestamp also needs the privileges at that time (`reading/rights.py`). A query that
-scans no table takes no snapshot that would update the catalog, so it relies on the process's lease instead.
+scans no table takes no snapshot that would update the catalog. It relies instead on the process's lease, during which
+no DDL can commit without waiting for this process.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ from shardforge.sql.session.transaction.table_locks import locked, try_lock_tabl
 from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
 
 ALLOCATIONS_MAX: Final = 4
-"""If DDL commits after each of this many snapshots, the statement runs at the last one with the newer catalog."""
+"""Maximum number of snapshots per statement. If DDL commits after each, the last is used with the newer catalog."""
 
 
 def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) -> ExecContext | None:
@@ -46,7 +50,7 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
         return None  # the plan may have to be adapted to the snapshot (`older_snapshot`)
     if transaction is not None and transaction.names_past and session.overlay is not None:
-        return None  # its own DDL may have granted privileges that it lacked at that time
+        return None  # the transaction's own DDL may have granted privileges that the user lacked at that time
     if locks_tables and not try_lock_tables(session, prepared.locks):
         return None
     names = session.names()

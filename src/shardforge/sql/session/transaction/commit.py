@@ -1,6 +1,10 @@
 """The steps of a session's commit that handle cancellation, DDL, and an outcome that is not yet known.
 
-`TransactionControl.commit` calls them in order: `decide`, then `publish` or `finish_in_background`, then `conclude`.
+`TransactionControl.commit` calls them in order:
+
+1. `decide` commits the transaction and waits for the decision.
+2. `publish` installs the committed DDL. If the commit is still undecided, `finish_in_background` is called instead.
+3. `conclude` waits until the other processes have the DDL, and then ends the session's transaction.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ def publish(session: SessionState, transaction: Transaction, logged: Revision) -
 
 
 async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> bool:
-    """Call `end` for a committed transaction, which releases its advisory locks, once all processes have its DDL.
+    """Wait until all processes have a committed transaction's DDL, and then call `end` to release its advisory locks.
 
     Returns whether the wait was cancelled. The cancellation is not raised, because the client would conclude that
     nothing was committed. Raises: 40003 if, after a cancellation, the other processes do not respond in time.
@@ -102,8 +106,7 @@ async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., A
 async def given_back(session: SessionState) -> None:
     """Wait until other processes have received the table locks and sequence values that the session released.
 
-    The client's next NOWAIT or nextval on another node relies on that. It is not needed for safety, so the timeout is
-    short.
+    The client's next NOWAIT or nextval on another node relies on this wait. Safety does not, so the timeout is short.
     """
     answers, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
     if owner.releasing is not None:
@@ -130,8 +133,9 @@ def finish_in_background(
 ) -> None:
     """Let the session continue while its commit is undecided. Locks and notifications are held until the decision.
 
-    A transaction that acquired one of the locks now would be unaware of an index that the commit may still add. If the
-    outcome never becomes known, the locks are held until this process's membership ends, and no listener is notified.
+    Otherwise another transaction could lock a table now, and be unaware of an index that the commit may still add. If
+    the outcome never becomes known, the locks are held until this process leaves the cluster, and no listener is
+    notified.
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     catalog = session.instance.catalog
@@ -145,7 +149,7 @@ def finish_in_background(
         unlock()
         if notify is not None:
             notify(committed)
-        if session.ended:  # it could not see this commit's temporary tables when it closed
+        if session.ended:  # the session could not see this commit's temporary tables when it closed
             drop_temporary()
 
     transaction.on_end = ended

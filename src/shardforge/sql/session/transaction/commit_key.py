@@ -1,12 +1,15 @@
 """Implements exactly-once commits, which a client requests with `SET LOCAL shardforge.commit_key = '...'`.
 
-The key is an idempotency key. SET LOCAL claims it immediately, so that the session waits for any earlier attempt that
-is still in progress, and reports its outcome before the transaction's own statements run. COMMIT claims it in any case
-(`set_config` cannot wait), and makes the final decision. A transaction whose key is already committed is rolled back,
-but the client receives COMMIT with a notice of SQLSTATE 01S00. If the client may have seen the transaction's own
-writes, COMMIT fails instead (2DS00).
+The key is an idempotency key. A transaction that commits with a key also writes a record of the key. To *claim* a key
+is to lock and read that record, which waits for any earlier attempt that is still in progress.
 
-Reusing a key for a different transaction is rejected. That is detected when the second transaction writes to a table
+1. SET LOCAL claims the key (`announce`), so that the client learns of an earlier commit before it runs any statement.
+2. COMMIT claims the key too (`committed_before`), because `set_config()` can set a key but cannot wait for a lock.
+3. If there is no record, COMMIT writes it (`record`) and commits.
+4. If there is a record, the transaction is rolled back, but the client receives COMMIT with a notice (01S00). If the
+   client may have seen the transaction's own writes, COMMIT fails instead (2DS00).
+
+Reusing a key for a different transaction is rejected. Reuse is detected when the second transaction writes to a table
 that the first did not. Keys are scoped by user and database.
 """
 
@@ -44,7 +47,10 @@ async def announce(session: SessionState) -> None:
 
 
 def check_used(session: SessionState, transaction: Transaction | None) -> None:
-    """Raise 25P01 if an implicit transaction only set a key, which the client would assume applies to the next."""
+    """Raise 25P01 if an implicit transaction did nothing but set a key.
+
+    The key ends with that transaction, while the client would assume that it protects the next one.
+    """
     if not session.settings.commit_key or session.shares_transaction or session.lock_owner.held:
         return
     if transaction is None or not transaction.has_written:
@@ -75,9 +81,10 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
 
 
 async def is_failed_repetition(session: SessionState, error: DatabaseError) -> bool:
-    """Whether a statement failed in a retry of an already committed transaction, as a repeated INSERT does.
+    """Whether `error` occurred in a transaction whose key is already committed, so that the work is already done.
 
-    Raises: QueryError 22023 if the key was used by a different transaction.
+    For example, a retried INSERT fails on the row that its first attempt committed. Raises: QueryError 22023 if the key
+    was used by a different transaction.
     """
     transaction = session.open_transaction
     if error.reaction is not Reaction.FIX_STATEMENT or transaction is None:

@@ -3,6 +3,10 @@
 `SessionState` begins a transaction when a statement needs one. `TransactionControl` ends it, and releases everything
 that the session held for it: table locks, advisory locks, cursors, savepoints and local settings.
 
+There are three ways to commit. `try_end` ends a transaction that involves no leader, without waiting. `park_commit`
+returns a *parked* commit, which submits the writes and continues from the reply's callback, without an asyncio task.
+`commit` handles all other cases.
+
 Invariant: after `fail`, the session is either idle with all transaction resources released, or in a failed transaction
 block. A failed block holds only the locks for work that ROLLBACK TO SAVEPOINT could still recover.
 """
@@ -128,7 +132,7 @@ class TransactionControl(SessionState):
         return True
 
     def conclude_alone(self) -> None:
-        """End the implicit transaction after a leader has committed a `RoutedChange`.
+        """End the implicit transaction after a shard's leader has committed its single-row write (a `RoutedChange`).
 
         If a function in the statement has begun a transaction in the session, that transaction ends as usual.
         """

@@ -1,7 +1,8 @@
 """Provides a session's PostgreSQL-style transaction ids (*numbers*): its own id, its snapshot, and row `xmin`s.
 
-Numbers are assigned on demand (`txn.numbers`). A *cut* assigns one shared number to all row versions since the previous
-cut whose transactions have no number of their own.
+Rows store commit timestamps, not numbers, and numbers are assigned only on demand (`txn.numbers`). To find a row's
+xmin, this module reads the row's commit timestamp and looks up the number for it. A *cut* assigns one shared number to
+all row versions that were committed since the previous cut by transactions without a number of their own.
 
 These methods are called during expression evaluation and may wait, so they make every fast path decline.
 """
@@ -56,7 +57,7 @@ class SessionNumbers:
         return self._session.instance.live.role is ClusterRole.STANDBY
 
     def _reads_on_after(self, error: DatabaseError) -> bool:
-        """Whether a read may fall back to the next number after this error has prevented a cut.
+        """Whether a read may use the next unassigned number as a fallback, after this error has prevented a cut.
 
         Several versions of a row then share that number, so a transaction that locks or writes must not see it.
         """
@@ -98,7 +99,7 @@ class SessionNumbers:
             raise unsupported(f"{function} on a standby", hint="Call it on the primary cluster.")
 
     def newest(self) -> int:
-        """Return the number that ages are measured from during this transaction."""
+        """Return the number from which `age()` measures transaction ids during this transaction."""
         transaction = self._transaction()
         if self._newest[0] != transaction.id:
             takes_long()
@@ -127,7 +128,10 @@ class SessionNumbers:
         return [numbers[key] % EPOCH if key in numbers else self._own_xmin(value) for key, value in each(pairs)]
 
     def timestamps(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
-        """Return the commit timestamps of such rows. The transaction's own rows sort after all others."""
+        """Return the commit timestamps of rows, given as for `xmins`.
+
+        The transaction's own rows sort after all others.
+        """
         takes_long()
         own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
         times = wait_here(self._commit_times(table, [key for key, _ in pairs if key not in own], are_locked=are_locked))
@@ -150,7 +154,7 @@ class SessionNumbers:
         return number % EPOCH if self._transaction().is_counted else _digest(value)
 
     async def _commit_times(self, table: Table, rows: Sequence[bytes], *, are_locked: bool) -> dict[bytes, Timestamp]:
-        """Return the commit timestamps of stored rows. There are none yet if this transaction created their storage."""
+        """Return the commit timestamps of stored rows, or {} if this transaction created the table's storage."""
         shown = await self._shown_at(table) if rows else None
         if shown is None:
             return {}
@@ -183,7 +187,10 @@ class SessionNumbers:
         return {key: entry.number - (key in outdated) for key, entry in entries.items()}
 
     async def _shown_at(self, table: Table) -> int | None:
-        """Return the commit timestamp that made the table's storage visible, if any. A load stores its rows earlier."""
+        """Return the commit timestamp at which the table's storage became visible, or None if it is not committed.
+
+        A bulk load stores its rows with earlier timestamps than this.
+        """
         catalog = self._session.catalog
         shown = (catalog.table_by_id(table.id) or table).readable_from.get(storage_number(table))
         if shown is None and self._session.overlay is None:  # a stale-read catalog has only the stored timestamps
@@ -227,7 +234,10 @@ async def _locked_versions(transaction: Transaction, keys: Sequence[bytes]) -> l
 
 
 async def _replaced(transaction: Transaction, entries: Mapping[bytes, Entry]) -> set[bytes]:
-    """Return the rows that changed between the snapshot and their cut, whose newer versions get the cut's number."""
+    """Return the keys of the rows that changed again between the snapshot and their cut.
+
+    The cut's number belongs to the newer version of such a row, so the caller gives the older version a lower number.
+    """
     coordinator, snapshot = transaction.coordinator, transaction.snapshot
     keys = [key for key, entry in entries.items() if entry.timestamp > snapshot]
     if not keys:

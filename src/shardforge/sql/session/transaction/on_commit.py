@@ -48,7 +48,7 @@ async def _hold_cursors(session: SessionState) -> None:
 
 async def _finish(session: SessionState, transaction: Transaction) -> None:
     """Materialize held cursors, run deferred checks, and apply the ON COMMIT actions."""
-    session.take_back(transaction)  # their functions and deferred triggers may run statements
+    session.take_back(transaction)  # cursors and deferred triggers may run statements
     try:
         await _hold_cursors(session)
         await session.context().before_commit(transaction)

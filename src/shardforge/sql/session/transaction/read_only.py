@@ -30,7 +30,10 @@ def allows(session: SessionState, statement: Mapping[str, Node]) -> bool:
 
 
 def admits(session: SessionState, table: object) -> bool:
-    """Allow the read-only transaction to write the table if it is temporary. Returns False if it may not."""
+    """Return whether a read-only transaction may write to the table, which must be temporary.
+
+    If so, enable the write.
+    """
     if session.in_recovery or session.settings.as_of or not (isinstance(table, Table) and table.temporary_session):
         return False
     session.transaction().writes_temporary = True

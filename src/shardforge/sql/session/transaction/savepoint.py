@@ -46,7 +46,7 @@ class Savepoints:
         self.rolls_back = False
         """Whether the client's ROLLBACK TO is running.
 
-        It can be slow here, and clients do not expect it to time out.
+        ROLLBACK TO can be slow in this database, and clients do not expect it to time out.
         """
 
     def __bool__(self) -> bool:
@@ -95,7 +95,8 @@ class Savepoints:
 
     async def fail(self) -> None:
         """After a failed statement, roll back to the last savepoint, so that its locks no longer block others."""
-        # Removing intents is slow and may fail, so that is left to ROLLBACK TO.
+        # Removing writes that were already sent to the shards (intents) is slow and may fail, so it is left to ROLLBACK
+        # TO.
         if not self._session.transaction().has_streamed_since(self._all[-1].mark):
             await self._rollback_to(len(self._all) - 1)
 

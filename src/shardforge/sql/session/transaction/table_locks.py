@@ -15,11 +15,11 @@ from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
 
 RELEASES_MAX: Final = 8
-"""After releasing this many locks that it waited for, a statement keeps the next ones, to avoid starvation."""
+"""How often `lock_tables` releases a lock to wait for another. After that it keeps its locks, to avoid starvation."""
 
 
 def _first_blocked(session: SessionState, uses: Sequence[TableUse]) -> TableUse | None:
-    """Return the first lock that would block, if there are several locks."""
+    """Return the first lock that would block, or None. A single lock is not checked, since it can just be awaited."""
     if len(uses) > 1:
         locks, owner = session.instance.catalog.locks, session.lock_owner
         for use in uses:
@@ -38,7 +38,10 @@ def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
 
 
 def _note_written(session: SessionState, uses: Sequence[TableUse]) -> None:
-    """Record writes to tables that the transaction has unpublished, since their write path no longer does."""
+    """Record which of the tables that this transaction has removed from publications are about to be written.
+
+    The write path does not record this, because the tables are no longer published.
+    """
     transaction = session.open_transaction
     if transaction is not None and transaction.withdrawn:
         written = [use.table for use in uses if use.mode == TableLockMode.ROW_EXCLUSIVE]
@@ -83,12 +86,12 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
 
 
 async def lock_relation(session: SessionState, schema: str | None, name: str, mode: TableLockMode) -> Relation | None:
-    """Lock the table or view that has this name after any wait, and return its definition at that point.
+    """Lock the table or view with this name, and return its definition. The name is resolved again after any wait.
 
     Callers that use part of a definition outside a plan must read it here, because only plans are rebuilt after a wait
     (rule R12). Other kinds of relation are returned without a lock. Raises: 3F000, 55P03, 40P01.
     """
-    session.transaction()  # the lock is released when it ends
+    session.transaction()  # the lock is released when the transaction ends
     locks, owner = session.instance.catalog.locks, session.lock_owner
     found = session.catalog.relation(schema, name, session.search_path)
     while isinstance(found, Table | View):
@@ -111,7 +114,7 @@ async def prepare_locked(
     lifts: bool = True,
 ) -> Prepared:
     """Prepare a nested query and lock its tables, so that its result columns cannot change."""
-    session.transaction()  # the locks are released when it ends
+    session.transaction()  # the locks are released when the transaction ends
     while True:
         prepared = session.runner.prepare_part(statement, types, variables, part=part, lifts=lifts)
         await lock_tables(session, prepared.locks)

@@ -1,7 +1,11 @@
-"""Runs a *lone change*: a single-row write that is a whole transaction. Its leader commits it in one call.
+"""Runs a *lone change*: a single-row write that is a whole transaction, which the row's leader commits in one call.
 
-The leader locks the row, computes the new row and commits. The session has no `Transaction` for it, but holds its table
-locks until the outcome is known (rule R7). A leader in the same process uses the session's own plan and context.
+`find_leader` prepares the call and `send` makes it. The leader locks the row, computes the new row in a `Draft` (the
+writes that it is about to commit) and commits. `finish` then builds the outcome, or retries the statement if the leader
+declined.
+
+The session has no `Transaction` for the change, but holds its table locks until the outcome is known (rule R7). A
+leader in the same process uses the session's own plan and context.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.lone_change import LoneChange
 
 _ANY_NODE: Final = 0
-"""An INSERT computes its row before it knows the leader's node, so it uses one backoff for all nodes."""
+"""The node under which an INSERT keeps its routing backoff. It computes its row before it knows the leader's node."""
 
 
 def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecContext, ctx: Parameters) -> bytes:
@@ -95,7 +99,7 @@ class RoutedChange(Parked):
         else:
             assert isinstance(change, ChangeByKey), "it is one or the other"
             self._place_key(change.access.key((), self._ctx))
-        # The above may yield.
+        # The code above may yield, so check that the catalog has not changed meanwhile.
         return self._call is not None and self._session.instance.catalog.position == self.position
 
     def _can_send_row(self) -> bool:
@@ -152,14 +156,14 @@ class RoutedChange(Parked):
         call.send(self if self._request is None else self._request, began_us, session.settings.lock_timeout_ms)
 
     def compute(self, draft: Draft) -> bytes:
-        """Fill in the draft of a leader in this process. If the call had to wait, the session may have moved on."""
+        """Compute the writes for a leader in this process. Declines if the session gave up while the call waited."""
         if self._is_given_up:
             raise DeclinedError
         if isinstance(self._change, ChangeByKey):
             try:
                 return change_in(draft, self._change, self._route, self._context, self._ctx)
             except DeclinedError:
-                if self._session.open_transaction is not None:  # it must not wait, as in `send`
+                if self._session.open_transaction is not None:  # the change must not wait: see `send`
                     draft.blocker = None
                 raise
         assert self._new is not None, "the row was made for its key"
@@ -183,7 +187,10 @@ class RoutedChange(Parked):
     # ---- after the call --------------------------------------------------------------------------
 
     def try_finish(self) -> Outcome | None:
-        """End the transaction of a completed change. If it found no row, no commit validated its plan, so check it."""
+        """End the transaction of a completed change, and return its outcome. Returns None to decline.
+
+        If the change found no row, no commit has validated its plan, so the plan is checked here.
+        """
         answer = self._answer
         if isinstance(answer, ChangeMade) and (answer.timestamp or is_still_admitted(self._session)):
             return run_to_end(self._conclude, answer)
@@ -220,8 +227,8 @@ class RoutedChange(Parked):
             session.instance.telemetry.ways[execution_paths.LONE_CHANGE].declined += 1
         if not isinstance(self._answer, ChangeDeclined):
             return outcome
-        # Any DDL declines all changes that are waiting for a row. Route them again, because as ordinary transactions
-        # they would make later ones wait longer.
+        # Any DDL makes the leaders decline all changes that are waiting for a row. Route these changes again, because
+        # running them as ordinary transactions would make later changes wait longer.
         is_routed_again = session.instance.catalog.position != self.position and not self._is_second_try
         if not is_routed_again:
             backoff.declined(self._answer.reason)

@@ -1,4 +1,4 @@
-"""Defines the requests that a routed statement sends to a leader in another process.
+"""Defines the requests for a *routed* statement, which a shard's leader in another process runs for the session.
 
 Values are sent in the stored row format, so they arrive unchanged.
 """

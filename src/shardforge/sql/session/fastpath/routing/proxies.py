@@ -1,7 +1,8 @@
-"""Proxies for the session, settings and catalog of an expression that runs on behalf of a remote session.
+"""Proxies for the session, settings and catalog, used when a leader runs a statement for a remote session.
 
-They provide the values that were sent with the request, and decline on any other access. No list of session-dependent
-functions has to be maintained, and new functions are safe by default.
+They provide the values that were sent with the request. Any other access declines the request, and the session then
+runs the statement itself. No list of session-dependent functions has to be maintained, and new functions are safe by
+default.
 """
 
 from __future__ import annotations

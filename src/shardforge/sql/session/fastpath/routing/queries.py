@@ -1,7 +1,8 @@
 """Routes a short query that is confined to one shard key value to its leader, which reads the latest rows.
 
-The leader runs the query in one step, so it needs no timestamp, and one call serves all of its scans. The leader
-declines if it encounters a pending commit (rule R2).
+The leader runs the query in one step, so it needs no timestamp, and one call serves all of the query's scans. The
+leader declines if it encounters a write whose commit is still in progress (rule R2). The session then runs the query
+itself.
 """
 
 from __future__ import annotations

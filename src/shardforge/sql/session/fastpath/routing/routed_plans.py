@@ -1,7 +1,8 @@
-"""Runs routed statements for the leaders in this process, and caches the plans of remote sessions.
+"""Runs *routed* statements, which sessions send to the shard leaders in this process, and caches their plans.
 
-Planning is slow, so the call that first delivers a statement's text is declined, and the plan is built in the
-background.
+A request identifies its plan by a digest, and includes the statement's text until the sender knows that the plan is
+cached here. Planning is slow, so the call that first delivers the text is declined, and the plan is built in the
+background. The session runs a declined statement itself.
 """
 
 from __future__ import annotations
@@ -89,11 +90,11 @@ class RoutedPlans:
         self._instance = instance
         self._catalog = instance.catalog
         self._plans: LruCache[_RoutedPlan] = LruCache(instance.plans.size_max + instance.plans.copies_max // 2)
-        """Each tenant has its own plans, and a miss costs a declined call, so the cache is large."""
+        """The plans by digest. The cache is large, because each tenant has its own plans and a miss declines a call."""
         self._planning: set[bytes] = set()
 
     def change(self, change: bytes | RoutedChange, draft: Draft) -> bytes | ChangeDeclined:
-        """Fill in the draft of a lone change, and return the result for its session."""
+        """Compute the writes (`draft`) of a single-row autocommit change, and return the result for its session."""
         if isinstance(change, RoutedChange):
             self._check_catalog(change.position, change.position)
             return change.compute(draft)

@@ -3,7 +3,7 @@
 A plan is determined by its text, its settings and the results of its catalog lookups. It is therefore valid for another
 tenant if each lookup, repeated with that tenant's names and oids, returns:
 - nothing, where the model's lookup found nothing;
-- a relation of the same shape, where the model found one in its own schema;
+- a relation of the same shape (definition without oids and schema name), where the model found one in its own schema;
 - an enum with the same labels, where the model found one in its own schema;
 - otherwise the identical object, which must not refer to either schema.
 
@@ -243,7 +243,10 @@ class Pattern:
         return all(partner(oid, own) == own for oid, own in zip(wanted.oids, shape.oids, strict=True))
 
     def _has_free_enums(self, catalog: CatalogSnapshot, made: Match) -> bool:
-        """Whether every enum has a partner, and neither has a cast. The model only looked up its own enums' casts."""
+        """Whether each of the model's enums has a partner, and no cast involves any of these enums or partners.
+
+        The model's lookups cover only the casts of its own enums, so they cannot show that a partner has no cast.
+        """
         if not self.enums <= made.oids.keys():
             return False
         casts = made.dependencies.listed["routines.casts"] = catalog.routines.casts

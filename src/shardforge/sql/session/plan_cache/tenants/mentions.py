@@ -1,4 +1,8 @@
-"""Finds where statements and stored SQL text name a schema. Ambiguous cases count as a mention. PURE."""
+"""Finds where statements and stored SQL text name a schema. Ambiguous cases count as a mention. PURE.
+
+The plan cache uses this to decide whether a plan for one schema (a *tenant*) can be copied for another schema whose
+tables have the same definitions.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,10 @@ _BY_NUMBER: Final = frozenset(
 
 
 def is_tenant(schema: str) -> bool:
-    """Whether another schema may be substituted for this one. Not `public`: the planner binds stored text in it."""
+    """Whether another schema may be substituted for this one.
+
+    System schemas are excluded, and so is `public`, because the planner binds stored text in that schema.
+    """
     is_fixed = schema in ("public", "information_schema") or schema.startswith("pg_")
     return not is_fixed and _NAME.fullmatch(schema) is not None
 

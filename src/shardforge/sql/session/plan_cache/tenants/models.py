@@ -1,4 +1,9 @@
-"""Stores *models*: cached plans that other tenants may copy."""
+"""Stores *models*: cached plans that other tenants may copy.
+
+A *tenant* is a role or schema whose tables have the same definitions as another's. `preparing.tenant_plans` adds each
+new plan to `Models`. After a plan cache miss, it checks the tenant's catalog against the `pattern` of each model of the
+statement, and copies the first matching plan with its `rebinder`.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +21,25 @@ from shardforge.sql.session.plan_cache.tenants.matching import Pattern
 from shardforge.sql.session.plan_cache.tenants.mentions import mentions, qualifiers_in
 
 MODELS_OF_A_STATEMENT: Final = 32
-"""Tenants differ in size, and during a migration in their definitions. Each variant needs its own model."""
+"""Maximum number of models per statement. Tenants that differ in size, or in definitions, need separate models."""
 
 
 @dataclass(slots=True, eq=False)
 class Model:
-    """A plan and the tenant that it was built for. No extra work is done until a second tenant needs it."""
+    """A plan and the tenant that it was built for.
+
+    Its pattern and rebinder are computed when another tenant needs them.
+    """
 
     prepared: Prepared
     form: TemplatePlans | None
-    """For a template's plan, a form with only this plan, which determines the literal values that it is valid for."""
+    """For a plan with parameterized literals, the literal values that it is valid for. Contains only this plan."""
     text: str
     path: tuple[str, ...]
     qualifier: str
-    """The tenant schema that its text names, if any."""
+    """The tenant schema that the statement's text names, if any."""
     pieces: tuple[str, ...]
-    """Its text or template, split at that name."""
+    """The statement's text or template, split at each use of `qualifier`."""
     policies: list[object]
     _patterns: dict[str, Pattern | None] = field(default_factory=dict)
     _rebinders: dict[str, Rebinder] = field(default_factory=dict)
@@ -62,7 +70,7 @@ class Model:
         return bool(pattern.enums) and (bool(prepared.cell_readers) or any(plan.derived for plan in plans))
 
     def rebinder(self, schema: str, pattern: Pattern) -> Rebinder | None:
-        """Return the object that copies the plan, or None if it cannot be copied. `pattern` then returns None too."""
+        """Return the object that copies the plan, or None if that is impossible. `pattern` then returns None too."""
         if schema not in self._rebinders:
             executable, replaced, kept = self.prepared.executable, pattern.replaced.values(), pattern.kept.values()
             assert executable is not None, "a model has a plan"
@@ -84,7 +92,10 @@ class Models:
         self._by_statement: dict[object, list[Model]] = {}
         self._keys: OrderedDict[Model, object] = OrderedDict()
         self._scopes: set[object] = set()
-        """Up to two scopes that have had a model. None represents any scope whose model has a qualifier."""
+        """Up to two name resolution scopes that have had a model.
+
+        None represents all models that have a `qualifier`.
+        """
 
     def has_other_tenants(self, scope: object) -> bool:
         """Whether a search could find a model from another scope. With a single tenant, the search is skipped."""

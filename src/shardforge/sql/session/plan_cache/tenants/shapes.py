@@ -1,5 +1,7 @@
 """Computes the *shape* of a relation: its definition with its oids and its schema's name removed. PURE.
 
+The plan cache copies a plan from one schema to another only if their relations have the same shapes.
+
 This module lists the fields that may differ between two relations of the same shape. All other fields must be equal,
 including any that a later release adds.
 """
