@@ -4,8 +4,8 @@ Input is buffered until it is clearly large. The rows are then stored in one of 
 
 - If the table is empty and has no foreign keys or conditions to check, the rows are ingested as files into new storage
   that is invisible to other transactions. At the end the table switches to that storage, as after a TRUNCATE. If other
-  transactions can see the table, the switch needs an exclusive lock, which this transaction must not keep holding. It
-  is then done only outside a transaction block or multi-statement query.
+  transactions can see the table, the switch needs an exclusive lock. That lock must be held only briefly, so for such a
+  table this method is used only outside a transaction block or multi-statement query.
 - Otherwise the worker encodes the rows, and this transaction locks and writes them (`copy.encoded`). If the worker
   keeps the rows until commit, the COPY itself commits the transaction, because nothing may read them earlier.
 
@@ -74,7 +74,7 @@ TUPLE_BYTES_MAX: Final = 16 << 20
 """A binary COPY falls back to the row-by-row path at the first tuple larger than this."""
 
 LOCK_MS: Final = 1000
-"""Timeout for the exclusive table lock. After it, the rows are inserted normally, alongside other users."""
+"""Timeout for the exclusive table lock. If it expires, the rows are inserted row by row instead."""
 
 
 def fits(session: SessionState, into: Insertion) -> bool:
@@ -148,7 +148,7 @@ class BulkCopyIn:
     async def feed(self, data: bytes) -> None:
         """Consume the next piece of the stream."""
         if self._rows is not None:
-            await self._await_worker()  # its last step may still be feeding earlier bytes
+            await self._await_worker()  # the worker's last step may still be feeding earlier bytes
             await self._rows.feed(data)
             return
         self._held.append(data)
@@ -228,9 +228,9 @@ class BulkCopyIn:
         return dataclasses.replace(self._into.form, tuples_only=True)
 
     def _whole_tuples(self, data: bytes, *, final: bool) -> bytes:
-        """Return the complete tuples and buffer the rest.
+        """Return the complete tuples, and buffer the remaining bytes.
 
-        A bad or oversized rest is included, for the worker to reject.
+        If those bytes are invalid or too large, they are returned too, so that the worker rejects them.
         """
         end = frames(data, self.columns).end
         rest = data[end:]
@@ -322,7 +322,10 @@ class _Load:
         """The row numbers of two rows with the same key."""
 
     async def take(self, data: bytes, *, final: bool) -> bytes | None:
-        """Store rows. Returns any input that the worker could not handle, which the caller takes over from there on."""
+        """Store the rows in `data`. Returns the input that the worker could not handle, if any.
+
+        The caller must then process that input and everything after it.
+        """
         numbers = await self.defaults.allocate(await self._work.call("read", data, final, kind=int))
         found: Progress = await self._work.call("gather", numbers, kind=Progress)
         left = found.left or None
@@ -356,7 +359,10 @@ class _Load:
             number += 1
 
     async def finish(self) -> bool:
-        """Switch the table to the new storage at commit. Returns False if others are using it or have written to it."""
+        """Make the table switch to the new storage at commit.
+
+        Returns False if other transactions are using the table or have written to it.
+        """
         ddl, rows = self._ddl, self.rows
         if not rows:
             return True
@@ -438,9 +444,9 @@ def _is_unread(session: SessionState, into: Insertion) -> bool:
 
 
 def _usable_labels(session: SessionState, enum: Enum) -> dict[str, float]:
-    """Return the labels that the session accepts as input.
+    """Return the enum labels that the session accepts as input, with their values.
 
-    Any other label falls back to rows, which raise its error.
+    Any other label makes the COPY fall back to the row-by-row path, which raises the error.
     """
     catalog, found = session.catalog_functions(), {}
     for label in each(enum.labels):

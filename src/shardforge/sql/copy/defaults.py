@@ -94,15 +94,15 @@ async def defaults_of(session: SessionState, rows: CopyIn) -> Defaults | None:
     for column, expression, evaluate in rows.copied.defaults():
         if may_wait(expression):
             sequence = _sequence_of(session, expression)
-            # Two columns that share a sequence must alternate. With a cycling sequence, a duplicate key could not be
-            # reproduced to report its error.
+            # Preallocation cannot interleave the values of two columns that share a sequence. With a cycling sequence,
+            # a duplicate key could not be reproduced to report its error.
             if sequence is None or sequence.id in serials or sequence.cycle:
                 return None
             serials[sequence.id] = _Serial(column, sequence, evaluate)
             continue
         try:
             constants[column] = evaluate()
-        except QueryError:  # the first row will raise it, unless that row has an earlier error
+        except QueryError:  # the first row raises this error, unless it has an earlier one
             return None
     return Defaults(session, constants, list(serials.values()))
 

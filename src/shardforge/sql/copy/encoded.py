@@ -37,7 +37,7 @@ class EncodedRows:
         *,
         unread: bool,
     ) -> None:
-        """`rows` inserts the rows, and has already read `lines` lines.
+        """`rows` is the row-by-row reader, which also inserts the encoded rows. It has already read `lines` lines.
 
         `unread` means that nothing reads the rows before they are committed.
         """

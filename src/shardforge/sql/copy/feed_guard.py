@@ -1,10 +1,12 @@
 """Ensures that a change feed stays on one table, and covers only times at which its user may read that table.
 
-The table lock blocks only DDL on that table. It does not block REVOKE, role changes or renaming the schema. The guard
-therefore follows the catalog log alongside the rows, and checks every catalog version from the feed's cursor onward.
+The feed's table lock blocks only DDL on that table. It does not block REVOKE, role changes or renaming the schema. A
+`FeedGuard` therefore follows the catalog log alongside the rows. Before the feed emits the changes up to a timestamp,
+it calls `advance`, which checks every catalog version up to that timestamp. A *cursor* is a timestamp from which a
+client starts or resumes a feed.
 
-Invariant: a feed advances past a timestamp only after the guard has. So for any cursor that the feed has emitted, the
-name referred to the feed's table at that timestamp.
+Invariant: a feed advances past a timestamp only after its guard has. So for any cursor that the feed has emitted, the
+table name in the COPY statement referred to the feed's table at that timestamp.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ def _require_readable(session: SessionState, table: Table) -> None:
 
 
 class _LogKeys:
-    """The `Keys` of the catalog log. Every DDL commit writes one of them."""
+    """The key range of the catalog log, in the form that `Feed` accepts. Every DDL commit writes a key in it."""
 
     def whole(self) -> list[Bounds]:
         return [(journal.LOG_PREFIX, prefix_end(journal.LOG_PREFIX))]
@@ -134,7 +136,10 @@ class FeedGuard:
             rights.require(reader, self._needs, (), present, self._then, is_past=True)
 
     def _check_former_name(self) -> None:
-        """Reject a cursor at which the name referred to another table. If to none, the table was renamed or moved."""
+        """Reject a cursor at which the name referred to another table.
+
+        A name that referred to no table is accepted, because the feed's table was then renamed or moved since.
+        """
         session, then = self._session, self._then
         paths = [names_of(then, session.settings, session.process_id).path]
         before, now = self._default_path(then), self._default_path(session.catalog)

@@ -1,4 +1,9 @@
-"""Implements the row-by-row path of COPY FROM STDIN, which parses the client's data and inserts it as INSERT does."""
+"""Implements the row-by-row path of COPY FROM STDIN, which parses the client's data and inserts it as INSERT does.
+
+`CopyIn.feed` splits the stream into lines or binary records, converts their fields to values, and inserts the rows in
+batches. A bulk COPY (`bulk.py`) also uses `CopyIn`, to insert the rows that a worker process has encoded, and to read
+any input that the worker cannot handle.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +129,7 @@ class CopyIn:
 
     @property
     def may_load(self) -> bool:
-        """Whether a worker may keep more rows for the commit."""
+        """Whether a worker process may keep more encoded rows, to write them as files when the transaction commits."""
         return self._context.transaction is not None and self._context.transaction.may_load
 
     def go_on(self, lines: int, rows: int) -> None:

@@ -278,7 +278,7 @@ def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insert
     async def again() -> Insertion:
         table = session.catalog.table_by_id(into.table.id)
         assert table is not None, "it is locked"
-        pinned = {**node, "relation": range_var(session.catalog, table)}  # its schema may have been renamed
+        pinned = {**node, "relation": range_var(session.catalog, table)}  # the table's schema may have been renamed
         return (await _insertion(session, pinned, prepared))._replace(form=into.form)
 
     return bulk.BulkCopyIn(session, into, again)
