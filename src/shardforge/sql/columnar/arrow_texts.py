@@ -122,7 +122,10 @@ def _after(first: Callable[[pa.Array], pa.Array], then: TextsOf | None) -> Texts
 
 
 def _looked_up(values: TextsOf, array: pa.DictionaryArray) -> pa.Array:
-    """Convert a dictionary array. A slice still carries the whole dictionary, and Arrow cannot decode view types."""
+    """Convert a dictionary array to texts, by decoding it first or by converting its dictionary, whichever is smaller.
+
+    A slice still carries the whole dictionary. Arrow cannot decode view types, so their dictionary is always converted.
+    """
     if len(array.dictionary) > len(array) and array.type.value_type not in VIEWS:
         return values(array.dictionary_decode())
     return values(array.dictionary).take(array.indices)
@@ -178,7 +181,7 @@ def _durations(array: pa.Array) -> pa.Array:
 
 
 def _intervals(array: pa.Array) -> pa.Array:
-    """Give each field an explicit sign. Under IntervalStyle sql_standard, a leading minus would apply to all."""
+    """Format intervals with a sign on each field, because under IntervalStyle sql_standard one minus applies to all."""
     return _each(array, lambda v: f"{v.months:+} mons {v.days:+} days {Decimal(v.nanoseconds).scaleb(-3):+f} us")
 
 

@@ -40,4 +40,7 @@ CREATE MACRO digits_of_quotient(total, count, scale) AS greatest(scale, {_AVERAG
   - CASE WHEN trunc(total)::HUGEINT // power_of_ten(4 * groups_of_four(total))
               <= count // power_of_ten(4 * groups_of_four(count)) THEN 1 ELSE 0 END));
 """
-"""Macros that compute the scale that PostgreSQL gives an average. Its numerics are stored in groups of four digits."""
+"""Macros that compute the scale that PostgreSQL gives an average.
+
+PostgreSQL stores numerics in groups of four digits.
+"""

@@ -1,4 +1,7 @@
-"""Translates the functions that DuckDB matches only for certain constant arguments, and functions on numerics."""
+"""Translates to DuckDB's SQL the functions that match PostgreSQL only for certain constant arguments.
+
+Examples are the field of EXTRACT and the pattern of LIKE. Functions on numerics are translated here too.
+"""
 
 from __future__ import annotations
 

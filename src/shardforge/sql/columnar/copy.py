@@ -1,12 +1,13 @@
-"""Manages the tables of the columnar copy. Each is filled in the background, then kept current by a change feed.
+"""Manages the columnar copy: DuckDB copies of tables, filled in the background and kept current by change feeds.
 
 A *watched* table has an open feed, and reflects one timestamp. Before a query reads it, the changes since then are
 *folded* in: one DuckDB transaction deletes the old rows and inserts the new ones. A running query keeps its snapshot.
 Added and dropped columns are applied in place (`shapes`), whether or not the table is watched.
 
-A table that is not watched *rests*: it stays in DuckDB's file, costs nothing, and retains no row versions. All tables
-rest after a restart. A table *resumes* by folding in the changes since its bookmark, its saved feed position. If the
-shards reject the bookmark, or much has changed, it is refilled (`filling`), which keeps the rows that are still valid.
+A table that is not watched *rests* (is paused): it stays in DuckDB's file, costs nothing, and keeps no row versions
+from garbage collection. All tables rest after a restart. A table *resumes* by folding in the changes since its
+*bookmark*, its saved feed position. If the shards reject the bookmark, or much has changed, the table is refilled
+(`filling`), which keeps the rows that are still valid.
 
 Invariant: reading a table of the copy at timestamp T returns the same rows as a scan of the table at T.
 """
@@ -129,9 +130,10 @@ class ColumnarCopy:
         return 0 if self._database is None else self._database.memory + OVERHEAD_BYTES + self._database.result_bytes
 
     def _allowed_memory(self) -> int:
-        """Return a DuckDB memory limit within the budget, or 0.
+        """Return the largest DuckDB memory limit within the budget, or 0 if that would be below `LEAST_BYTES`.
 
-        It moves in halves, since each change needs a reopen.
+        The configured limit is halved until it fits. The steps are coarse because each change requires reopening
+        DuckDB.
         """
         size, room = self.config.memory, self._budget.room_for_columns - OVERHEAD_BYTES
         while size > room:
@@ -352,7 +354,7 @@ class ColumnarCopy:
         try:
             copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
             now = await self._while_defined(copy)
-            # A single fold past the snapshot would put all changes since the bookmark into the reader's overlay.
+            # Stop at the snapshot first, or its reader would have to undo all changes since the bookmark (`overlays`).
             for at in (snapshot, now) if snapshot else (now,):
                 await self._fold(database, copy, at, renew=True, bytes_max=RESUMED_BYTES_MAX)
         except BaseException:
@@ -429,7 +431,7 @@ class ColumnarCopy:
     # ---- watching --------------------------------------------------------------------------------
 
     async def catch_up(self, number: int) -> bool:
-        """Fold in the pending changes. Returns False if the table rests instead."""
+        """Fold in the pending changes. Returns False if the table is not watched, or an error has paused it."""
         async with self._lock(number):
             copy, database = self.watched.get(number), self._database
             if copy is None or database is None:
@@ -455,7 +457,7 @@ class ColumnarCopy:
     ) -> Timestamp:
         """Advance a table to at least timestamp `at`, and return the timestamp that it has reached.
 
-        Changed rows are written with their bookmark. `renew` writes one even without changes, as old ones are rejected.
+        `renew` writes a new bookmark even if no row has changed, because the shards reject old bookmarks.
         """
         changes = copy.changes
         assert changes is not None, "it is watched"

@@ -39,7 +39,7 @@ RESULT_BYTES = limits.declare(__name__, "RESULT_BYTES", 32 * 1024 * 1024, small=
 SMALL_RESULT_BYTES = 1024 * 1024
 """A result up to this size is always admitted, because a batch in the row executor would need as much memory."""
 RESULTS_PART: Final = 4
-"""Results are outside DuckDB's memory limit. Those waiting for clients may use an extra quarter of that limit."""
+"""Results that wait for clients may use 1/RESULTS_PART of DuckDB's memory limit, in addition to that limit."""
 LACKS_MEMORY: Final = "a lack of memory"
 INTERRUPT_SECONDS = 0.01
 """The interval at which a cancelled query is interrupted until it stops."""
@@ -143,7 +143,10 @@ class Database:
     # ---- reading ---------------------------------------------------------------------------------
 
     async def reader(self, overlays: Sequence[Overlay]) -> Reader:
-        """Return a connection on the current snapshot with overlays applied. It is valid for one call of `answer`."""
+        """Return a connection on the current snapshot, valid for one call of `answer`.
+
+        `overlays` adjust tables to the rows that the query's transaction sees.
+        """
         writes = -1 if overlays else self._writes
         if self._idle and not overlays:
             return Reader(self._idle.pop(), writes)
@@ -209,7 +212,10 @@ class Database:
 
 
 async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
-    """Run a call on a thread. Cancellation waits for it, because DuckDB cannot close a connection that is in use."""
+    """Run a call on a thread. If cancelled, wait for the call to finish, and pass its result to `unwanted`.
+
+    The wait is needed because DuckDB cannot close a connection that is in use.
+    """
     running = asyncio.ensure_future(blocking.run(call))  # noqa: TID251
     try:
         return await shielded(running)
@@ -281,7 +287,10 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
 
 
 def _sort_keys(texts: Any, orders: Any) -> Any:
-    """Compute collation keys for DuckDB, for texts that share one collation. DuckDB evaluates the annotations."""
+    """Compute the collation keys of texts that share one collation. This is the function `sort_key` in DuckDB's SQL.
+
+    DuckDB evaluates the type annotations, so they are `Any`.
+    """
     from shardforge.sql.types.collation.columns import column_keys
 
     return column_keys(texts.combine_chunks(), orders[0].as_py() if len(orders) else WEIGHTS)

@@ -166,7 +166,7 @@ def _opened_parquet(file: Any, int96_unit: str) -> tuple[pa.Schema, Iterable[pa.
 
 
 def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
-    """Open a Parquet file. By default, pyarrow would ignore checksums and buffer whole row groups."""
+    """Open a Parquet file with checksum verification and a small buffer, neither of which is pyarrow's default."""
     return pq.ParquetFile(
         file,
         coerce_int96_timestamp_unit=int96_unit,
@@ -200,7 +200,7 @@ def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
 
 
 def _with_wide_indices(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """Each row group has its own dictionary, and their union may overflow the file's index type."""
+    """Widen dictionary indexes to 32 bits, since the union of the row groups' dictionaries may overflow their type."""
     for position, field in enumerate(batch.schema):
         if pa.types.is_dictionary(field.type):
             wide = pa.dictionary(pa.int32(), field.type.value_type)

@@ -1,10 +1,11 @@
 """Fills one table of the columnar copy with its rows as of a timestamp, in a single DuckDB transaction.
 
-A worker reads a large table from copies of its shards (`bulk.sources`). The node itself reads a small one.
+A worker process reads a large table from copies of its shards (`bulk.sources`). The node itself reads a small table.
 
-A table that is already in DuckDB's file is refilled when its bookmark is rejected, or when much has changed. An
-existing row is kept only if the worker finds its fingerprint among the stored rows, and the worker sends all newer
-rows.
+A table that is already in DuckDB's file is refilled when its change feed cannot resume from the saved position (its
+*bookmark*), or when much has changed. Each row that a worker loads has a *fingerprint*, a hash of its key and commit
+timestamp. For a refill, the worker sends the fingerprints of the rows that are unchanged since the last fill, and all
+newer rows in full. Rows with any other fingerprint are deleted from the copy, and the newer rows are then inserted.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class Filling:
         return await self._fill(self._read_here(), Timestamp(0))
 
     async def by_worker(self, work: Work, since: Timestamp) -> Filled:
-        """Fill the table using a worker. Its rows up to `since` have fingerprints. If that is 0, it is rebuilt.
+        """Fill the table using a worker, keeping the rows that are unchanged since `since`, or none if `since` is 0.
 
         Raises the same errors as `by_node`, and also NotCopiedError and StorageError.
         """

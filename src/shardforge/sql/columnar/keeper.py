@@ -1,5 +1,13 @@
 """Background maintenance of the columnar copy: copies large tables in advance, and pauses or drops other copies.
 
+A copied table is *watched* while a change feed keeps it current, and *resting* while it is paused. Each round does
+whichever of these steps are due:
+
+1. Discard the whole copy if it is corrupt, or if disk space or memory is short.
+2. *Survey* the tables: find the large ones, and copy them before a query needs them.
+3. *Fold* the pending changes into each watched table, or pause the table if no query has used it and it changes a lot.
+4. Reclaim the disk space of deleted rows.
+
 Only a single-node cluster copies in advance, because in a larger cluster most nodes never receive an analytical query.
 While nothing is committed, such a node only compares two counters periodically.
 """
@@ -30,7 +38,7 @@ AHEAD_ROWS = 100_000
 UNASKED_COMPARISON_ROWS = 5_000_000
 """A resting copy with more rows is resumed only for a query, because resuming may read the whole table."""
 TICK_SECONDS = 0.25
-"""The interval between rounds. The node is quiet if nothing was committed for one, and no transaction is open."""
+"""The interval between rounds. The node is *quiet* if a round saw no commit, and no transaction is open."""
 FOLD_SECONDS = 10.0
 """After a commit, tables are folded within this time, so that their old row versions can be collected."""
 SHRINK_SECONDS = 30.0
@@ -106,7 +114,7 @@ class Keeper:
         if last != self._surveyed and may_survey and self._begin_survey():
             self._surveyed = last
         if due:
-            if last != self._folded or not self._is_alone():  # its feeds retain old versions on all nodes
+            if last != self._folded or not self._is_alone():  # the copy's feeds retain old versions on all nodes
                 await self._fold(busy=not self._was_quiet)
             self._folded, self._fold_at, self._was_quiet = last, copy.now() + FOLD_SECONDS, False
         if copy.is_open and copy.now() - self._shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
@@ -234,7 +242,7 @@ class Keeper:
         return not table.temporary_session and self._copy.backlog(table) is None
 
     async def _statistics_of(self, table: Table) -> None:
-        """Wait for a table's first statistics. Without them, its wide columns would be copied too."""
+        """Wait for a table's first statistics, which identify the wide columns that need not be copied."""
         end = self._copy.now() + SAMPLE_SECONDS
         while self._is_alone() and not self._sampled.is_set() and self._copy.now() < end:
             found = self._catalog.statistics_of(table)

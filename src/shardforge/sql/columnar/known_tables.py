@@ -1,4 +1,8 @@
-"""Tracks the tables that the columnar copy could hold, by table number, as the catalog changes."""
+"""Tracks the tables that the columnar copy could hold, as the catalog changes.
+
+`keeper.py` uses this to find the tables whose size it has yet to check. Tables are identified by their *number*, which
+identifies their storage in keys, and changes when a table is rewritten.
+"""
 
 from __future__ import annotations
 

@@ -12,8 +12,9 @@ from shardforge.sql.types import oids
 
 NUMERIC_DIGITS_MAX: Final = 38
 WIDE_BYTES: Final = 128
-"""Columns with a larger mean width hold prose or documents, which few queries read but which would dominate
-the copy.
+"""A column with a larger mean width is *wide*, and is copied only once a query uses it.
+
+Such columns hold prose or documents, which few queries read but which would dominate the copy.
 """
 
 _TYPES: Final = {

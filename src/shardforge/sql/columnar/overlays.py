@@ -104,7 +104,7 @@ class View(NamedTuple):
 
 
 Viewer = Callable[[], Awaitable[View]]
-"""Returns the view. It is called as late as possible, because a snapshot older than the copy needs an overlay."""
+"""Returns the transaction's view. Called as late as possible, as a snapshot older than the copy needs an overlay."""
 
 
 async def view_of(run: Run, tables: Sequence[Table]) -> View:
@@ -128,7 +128,10 @@ async def view_of(run: Run, tables: Sequence[Table]) -> View:
 
 
 async def overlay_of(copy: TableCopy, position: Timestamp, coordinator: Coordinator, view: View) -> Overlay | None:
-    """Build the overlay from a table's copy at `position` to a view, or None if they agree. Raises NotCopiedError."""
+    """Build the overlay that turns a table's copy at timestamp `position` into `view`, or None if they agree.
+
+    Raises NotCopiedError.
+    """
     from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
     own = view.writes.get(number_of(copy.table), {})

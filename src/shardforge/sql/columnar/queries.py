@@ -1,4 +1,13 @@
-"""Runs large queries on the columnar copy. The executor hands a query over once it has read many rows."""
+"""Runs large queries on the columnar copy, the DuckDB copy of their tables.
+
+Every query starts in the row executor, which hands it over once it has read many rows (`execute.large`):
+
+1. `takes` translates the query to DuckDB's SQL, or declines.
+2. `is_ready` checks that the query's tables are copied and nearly current, and starts preparing those that are not.
+3. `patience` decides how long to `wait` for those tables.
+4. `batches` applies (*folds in*) the tables' remaining changes, and runs the query. If that fails, the row executor
+   runs the query instead.
+"""
 
 from __future__ import annotations
 
@@ -119,7 +128,7 @@ class ColumnarQueries:
         return found
 
     def patience(self, run: Run, seconds: float, values: float) -> float:
-        """Return how long to wait for the query's tables. Waiting pays only if they are ready before the rows would be.
+        """Return how long to wait for the query's tables. Waiting pays only if it is faster than the row executor.
 
         `seconds` is the estimated time in the row executor, and `values` the estimated size of the result.
         """

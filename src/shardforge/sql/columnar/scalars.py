@@ -235,7 +235,10 @@ class Scalars:
         return value
 
     def _numeric(self, expression: Expression) -> Value:
-        """Translate a numeric operand. DuckDB uses 18 digits if both operands fit, even if the result needs more."""
+        """Translate a numeric operand, widening it to 38 digits if `wide` is set.
+
+        Otherwise DuckDB computes with 18 digits whenever both operands fit, even if the result needs more.
+        """
         value = self.compared(expression)
         return value._replace(sql=f"({value.sql})::DECIMAL(38,{value.scale})") if self._wide else value
 

@@ -1,7 +1,8 @@
-"""Records a table's *shape* for the columnar copy, and decides whether the copy can be altered to a later one. PURE.
+"""Decides whether a table in the columnar copy can be altered in place to match a later definition. PURE.
 
-ADD COLUMN and DROP COLUMN change no stored row, so the copy can apply them without reading any. All its rows predate a
-new column, and get that column's value for existing rows. A shape contains no names, so a rename has no effect.
+A table's *shape* is the part of its definition that determines the copied values. ADD COLUMN and DROP COLUMN change no
+stored row, so the copy can apply them without reading any. Every row in the copy predates a new column, and gets the
+value that the column defines for existing rows. A shape contains no names, so a rename has no effect.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ class Shape(msgspec.Struct, frozen=True):
     last_column: int
     """The highest id that any column has had."""
     sharding: Sharding | None = None
-    """On a standby, another table may get the same number. Copies from release 0.5.0 lack this field."""
+    """The table's sharding, compared because on a standby another table may get the same storage number.
+
+    Copies from release 0.5.0 lack this field.
+    """
 
     def becomes(self, table: Table) -> bool:
         """Whether a definition decodes the rows of this shape identically, apart from added and dropped columns."""

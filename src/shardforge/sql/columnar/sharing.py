@@ -1,8 +1,9 @@
-"""Lets all processes on a machine share one columnar copy, which the first process owns.
+"""Lets all processes on a machine share one columnar copy (DuckDB copy of tables), which the first process owns.
 
-Each other process translates its query itself. It sends DuckDB's SQL together with its transaction's view, and fetches
-the result batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor
-after any failure.
+The first process runs `CopyService`, and each other process uses `SharedCopy`. Such a process translates its query
+itself. It sends DuckDB's SQL together with its transaction's snapshot and writes (a `View`), and fetches the result
+batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor after any
+failure.
 
 Every request gets a response within `TURN_SECONDS`, and the caller polls until the work is done.
 """

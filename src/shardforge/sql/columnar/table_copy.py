@@ -1,5 +1,9 @@
 """Represents one table of the columnar copy: its DuckDB columns, its metadata, and the loading of stored rows.
 
+A *bookmark* is the position from which the table's change feed can resume. A row's *fingerprint* is a hash of its key
+and commit timestamp, by which a refill recognizes the rows that are still valid (`filling`). A *block* is an Arrow
+table of decoded rows.
+
 All functions and methods that take a cursor are called on a thread.
 """
 
@@ -37,7 +41,7 @@ CATALOG: Final = (
 )
 """The metadata table, with one row per copied table.
 
-It is written in the transaction that fills, alters or folds it.
+A table's row is written in the same transaction that fills the table, alters it or applies changes to it.
 """
 _BOOKMARKS: Final[msgspec.msgpack.Decoder[Bookmark | None]] = msgspec.msgpack.Decoder(Bookmark | None)
 
@@ -103,7 +107,7 @@ class TableCopy:
         if not all(column in self.columns for column in self.key):
             raise NotCopiedError(f"the key of table {table.name}", "a type that is not in the copy")
         self.changes: NetChanges | None = None
-        """The feed of changes, or None if the table is not watched."""
+        """The feed of changes, or None while the table's copy is paused."""
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
         self.space = IndexSpace(table, table.indexes[0])

@@ -321,9 +321,9 @@ class _Translator:
         return f"{frame.mode.upper()} BETWEEN {bounds[0]} AND {bounds[1]}{excluded}"
 
     def _count(self, expression: tree.Expression, least: int) -> int:
-        """Return a window's constant row count.
+        """Return the constant row count in a window's frame or function argument.
 
-        For NULL or less than `least`, DuckDB may succeed where PostgreSQL fails.
+        Raises UnfitError for NULL or a value below `least`, for which DuckDB may succeed where PostgreSQL fails.
         """
         known = self.scalars.constant(expression)
         if known is None or known.value is None or known.value < least:

@@ -1,8 +1,9 @@
 """Translates time zone conversions to DuckDB's SQL, with offsets from our own rules instead of DuckDB's.
 
-Time is divided into buckets of a few weeks, each containing at most one offset change. The SQL embeds two lists. The
-first has a number for each bucket. Adding it to a timestamp's Unix second and shifting right gives the index of that
-timestamp's offset in the second list.
+The SQL embeds two lists. The second holds the zone's successive UTC offsets, and the first is an index into it. Time is
+divided into buckets of a few weeks, each containing at most one offset change, and the first list has a number for each
+bucket. The sum of that number and a timestamp's Unix second, shifted right, is the position of the timestamp's offset
+in the second list.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from shardforge.sql.types.datetime import timezone as tz
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_USECS, USECS_PER_SECOND
 
 END: Final = 600 << 22
-"""A Unix second in the year 2049.
+"""The end of the range that the lists cover, as a Unix second in the year 2049.
 
 A query with a later timestamp, or one before 1970, falls back to the row executor.
 """
