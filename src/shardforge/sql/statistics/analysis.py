@@ -1,4 +1,8 @@
-"""Computes the statistics of a table and its indexes from a sample of its rows."""
+"""Computes the statistics of a table and its indexes from a sample of its rows (`sampling.py`).
+
+A sample consists of weighted *blocks* of adjacent rows. Values are compared as *tokens*, which are hashable substitutes
+that preserve equality (`columns.tokens_of`).
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ def _is_computed(index: Index) -> bool:
 class Analysis:
     """Computes statistics from one sample. The caller adds expression and partial indexes, which need an evaluator.
 
-    The rows are stored in this order: those of the blocks, the row that follows each block, and the table's end rows.
+    `_rows` holds the rows of all blocks, then the row that follows each block, then the table's first and last rows.
     """
 
     def __init__(self, table: Table, sample: Sample, only: Collection[int] = ()) -> None:

@@ -1,5 +1,8 @@
 """Counts the changed rows of each table, from the keys that are committed at the shard leaders.
 
+The counts decide when a table is sampled again for statistics (`renewal.py`). Each table's `Tally` also keeps
+*landmarks*, which are evenly spaced keys of its changes. A *colocated* table is one whose keys start with a shard key.
+
 Statements cannot do the counting, because some are rolled back, and a sample taken before their commit does not see
 their rows.
 """

@@ -43,7 +43,10 @@ def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
 
 
 def _has_histogram(type_oid: int) -> bool:
-    """Document types get no histogram, because range queries on them are unusual and their keys are slow to encode."""
+    """Whether a type gets a histogram.
+
+    Document types do not: range queries on them are rare, and keys slow to encode.
+    """
     return keys.can_be_key(type_oid) and kind_of(type_oid) not in ("jsonb", "tsvector", "hstore")
 
 
@@ -145,7 +148,10 @@ def _width(type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any]) -
 def _common(
     rows: dict[Any, float], appearances: Counter[Any], mean: float, row_weight: float, target: int, *, whole: bool
 ) -> list[Any]:
-    """Select the values significantly more common than `mean`, or all if there are few. `whole`: none was missed."""
+    """Select the values that are significantly more common than `mean`, the mean number of rows per value.
+
+    `whole` means that the sample contains every value of the table. If there are few values, all are then selected.
+    """
     if whole and len(rows) <= target and sum(rows.values()) > len(rows):
         found = list(rows)
     elif row_weight <= 1:

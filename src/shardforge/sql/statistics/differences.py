@@ -52,7 +52,7 @@ def covers(statistics: TableStatistics | None, table: Table) -> bool:
 
 
 def has_all_columns(fitted: TableStatistics, table: Table) -> bool:
-    """Whether statistics, after `fitted`, describe every column of the table."""
+    """Whether statistics, as returned by `TableStatistics.fitted`, describe every column of the table."""
     return len(fitted.columns) == sum(not column.dropped for column in table.columns)
 
 

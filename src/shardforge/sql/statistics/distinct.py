@@ -19,7 +19,10 @@ from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
 _TAIL_WEIGHT: Final = 0.7
-"""The weight of the upper bound that minimizes the worst error over Zipf, power and log-normal distributions."""
+"""The weight of the upper bound in the estimate.
+
+This value minimizes the worst error over Zipf, power and log-normal distributions.
+"""
 _TRUSTED: Final = 30
 """When this many values were seen twice, the measured skew gets half of its full weight."""
 
@@ -54,7 +57,10 @@ def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
 
 
 def _estimate(frequencies: Counter[int], population: float) -> float:
-    """`frequencies` counts the values seen once, twice and so on. `population` is the total number of occurrences."""
+    """Estimate the number of distinct values among `population` occurrences.
+
+    `frequencies` counts the values that the sample saw once, twice and so on.
+    """
     seen, sampled = frequencies.total(), sum(times * values for times, values in frequencies.items())
     once, twice, thrice = frequencies[1], frequencies[2], frequencies[3]
     if once < 2 or sampled >= population:
@@ -69,7 +75,7 @@ def _estimate(frequencies: Counter[int], population: float) -> float:
 def _unseen_in_tail(once: int, twice: int, thrice: int, rest: float) -> float:
     """Estimate the new values in `rest` times as many additional rows, assuming gamma-distributed value frequencies.
 
-    That includes Zipf's law, whose tail it extends further than real data does, so the result is an upper bound.
+    That model includes Zipf's law, but has a longer tail than real data, so the result is an upper bound.
     """
     if not twice:
         return 0.0

@@ -1,9 +1,9 @@
-"""Runs *examinations*: samples a table and computes its statistics on behalf of the controller's `Renewer`.
+"""Runs *examinations*: samples a table and computes its statistics, for the background job in `renewal.py`.
 
-The work is offloaded to another process on the controller's machine if there is one. Reading and summarizing rows is
-nearly all the cost of renewing statistics, and a busy controller delays every statement. Other machines are not used,
-because they may be far from the rows or unhealthy. An examination stores nothing, so a lost or duplicated request is
-harmless.
+That job runs on the controller, the process that manages the cluster. The work is offloaded to another process on the
+controller's machine if there is one. Reading and summarizing rows is nearly all the cost of renewing statistics, and a
+busy controller delays every statement. Other machines are not used, because they may be far from the rows or unhealthy.
+An examination stores nothing, so a lost or duplicated request is harmless.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Order(NamedTuple):
     position: int
     """The position of the controller's catalog, which contains this version of the table."""
     changed: list[bytes] | None
-    """The landmarks of the table's changes, or None to request only a rough row count."""
+    """Keys that are spread evenly among the table's recent changes, or None to request only a rough row count."""
     only: tuple[int, ...] = ()
     """If not empty, the oids of the only indexes whose statistics are needed."""
 
@@ -85,9 +85,9 @@ class Examiner:
     async def examine(
         self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...] = ()
     ) -> Finding:
-        """Examine a table (see `Order`).
+        """Sample a table and return the result. The arguments are described in `Order`.
 
-        Raises DatabaseError, including if the table is altered before the work starts.
+        Raises DatabaseError, for example if the table is altered before the work starts.
         """
         membership, further = self._store.membership, self._further()
         helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)

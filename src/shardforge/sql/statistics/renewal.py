@@ -1,8 +1,12 @@
-"""Refreshes table statistics in the background on the controller. In other processes, it only counts changes.
+"""Refreshes table statistics in the background on the controller, the process that manages the cluster.
 
-A table becomes a candidate when a new controller starts, when DDL alters it, and when enough of its rows have changed.
-With no candidates, the renewer sleeps until one appears. The renewer decides what to sample and stores the results,
-while `examination.py` takes the samples.
+Every process counts the changed rows of each table in a `Tally`, and reports the counts to the controller. A table
+becomes a *candidate* when a new controller starts, when DDL alters it, and when its count reaches the tally's *alarm*.
+With no candidates, the renewer sleeps until one appears. Each round then does the following:
+
+1. `_consider` decides whether to sample each candidate now, to wait because it is still being written, or to drop it.
+2. `examination.py` takes the sample, guided by *landmarks*, which are keys that show where rows are dense.
+3. The new statistics are kept only if they could change a plan. `_flush` stores them in one batch.
 
 Invariants: the renewer takes no table lock and waits for no row lock, so it delays a statement by at most one commit.
 It is active at most half of the time, and about a fiftieth of the time for tables that change without doubling. For
@@ -58,7 +62,7 @@ PATIENCE_SECONDS: Final = 10.0
 """The maximum time that a sample waits for its table to become idle. It does not wait if the table has doubled."""
 SAMPLES_APART_SECONDS: Final = 1.0
 DRIFT_SECONDS_MAX: Final = 60.0
-"""While values keep changing, the interval between catalog revisions doubles up to this limit."""
+"""While values keep changing, the interval between stores of new statistics doubles up to this limit."""
 _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
 """A table that has not doubled is not resampled for this multiple of the time that its sample took."""
@@ -92,7 +96,10 @@ class _Watch:
 
     number: int
     checked: bool
-    """Whether the tally includes all changes since the statistics were taken. An earlier controller's tally is lost."""
+    """Whether the tally is known to cover all changes since the statistics were taken.
+
+    It may not after a change of controller, because the earlier controller's tally is lost.
+    """
     sampled: Table | None = None
     """The table's descriptor at the last sample."""
     rows: float = 0.0
@@ -126,9 +133,7 @@ class Renewer:
         self._candidates: dict[TablePlace, None] = {}
         self._unstored: dict[TablePlace, TableStatistics | None] = {}
         self._urgent = False
-        """Whether these must be stored at once, because a table had no statistics, has doubled or has different
-        indexes.
-        """
+        """Whether `_unstored` must be stored at once, because a table had no statistics, doubled or has new indexes."""
         self._stored_at = -DRIFT_SECONDS_MAX
         self._drift_seconds = SAMPLES_APART_SECONDS
         self._has_begun_term = False
@@ -262,7 +267,7 @@ class Renewer:
         elif META_SHARD not in self._store.coordinator.frozen:  # if frozen, writes fail and tables may seem dropped
             self._reports.sums = True
             self.resting.clear()
-            self._watches.clear()  # an earlier controller has counted the changes since
+            self._watches.clear()  # an earlier controller counted the intervening changes
             self._places.clear()
             await preemptible(self._track_all())
             self._has_begun_term = True

@@ -1,7 +1,7 @@
-"""Sends the change counts from the shard leaders to the controller.
+"""Sends the counts of changed rows from the shard leaders to the controller, which decides when to resample tables.
 
-In the controller's process, a tally is a cluster-wide total. In any other process, it holds the changes not yet
-reported. Counts that are lost in a crash only delay a sample.
+Each process has a *tally* of changes per table. In the controller's process, a tally is a cluster-wide total. In any
+other process, it holds the changes not yet reported. Counts that are lost in a crash only delay a sample.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.statistics.changes import ChangeCounts
 from shardforge.txn.membership import Membership
 
 REPORT_SECONDS = 0.2
-"""Shorter than the renewer's round, so that a table that is being loaded does not appear idle."""
+"""The report interval. It is shorter than a round of `renewal.py`, so that a table being loaded never appears idle."""
 
 
 class Report(Struct, array_like=True):
@@ -24,7 +24,7 @@ class Report(Struct, array_like=True):
 
     number: int
     tables: dict[int, tuple[int, list[bytes]]]
-    """The change count and the landmarks, by table number."""
+    """The change count and a few evenly spaced changed keys (landmarks), by table number."""
 
 
 REPORT: Final = Method("statistics.report", Report, NOTHING)

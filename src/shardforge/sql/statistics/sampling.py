@@ -3,7 +3,7 @@
 A small table is read in full. For a hash-sharded table, some buckets are read, each of which is a uniform sample.
 Otherwise the key range is bisected recursively into *stretches*. A stretch with few rows is read as one block. At each
 level, only some of the larger stretches are divided further, and each of these is weighted to represent its skipped
-neighbors.
+neighbors. A *colocated* table shares its key range with other tables, whose rows are filtered out.
 
 Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """
@@ -37,7 +37,7 @@ _BLOCK: Final = 32
 _WIDTH_MIN: Final = 8
 _SPANS_AT_ONCE: Final = 32
 _RARE: Final = 8
-"""A colocated table is resampled at four times the width if it yields under 1/_RARE of the desired rows."""
+"""A colocated table is resampled with four times as many stretches if it yields under 1/_RARE of the desired rows."""
 
 Pair = tuple[bytes, bytes]
 
@@ -111,7 +111,7 @@ class Sampler:
     async def _whole_spans(self, spans: list[Bounds]) -> Sample | None:
         """Sample by reading all spans, or some buckets of a hash-sharded table.
 
-        Returns None if the first is too large.
+        Returns None if the first span is too large to read in full.
         """
         rows: list[bytes] = []
         seen = size = 0
