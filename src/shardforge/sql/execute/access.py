@@ -1,4 +1,9 @@
-"""Computes the keys and key spans that an access path of a plan must read."""
+"""Computes the keys and key spans that an access path of a plan must read.
+
+An access path (`Access`) names an index and the expressions that constrain its columns. `AccessReader` compiles those
+expressions once. Each execution evaluates them to get keys (a *point* access) or spans, which the cursors in `pairs`
+then read. A union of access paths, used for OR, has one reader for each *arm*.
+"""
 
 from __future__ import annotations
 
@@ -46,16 +51,19 @@ class AccessReader:
         may_be_whole = access.whole or self._ctids is not None
         self.owns = self.space.owner() if may_be_whole else None
         self.sieve = filter_of_owner(self.space) if may_be_whole else None
-        """The filter that lets scans seek past the rows of other tables."""
+        """A filter that lets scans seek past the rows of other tables that share this table's key range."""
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
         self._only_if = None if access.only_if is None else compile_expression(access.only_if, layout)
         self.within = None if access.within is None else AccessReader(table, access.within, layout)
         self.single = access.single
         self.read = 0
-        """The number of entries read so far. EXPLAIN ANALYZE reports it, and compiles its own readers."""
+        """The number of entries read so far.
+
+        Only EXPLAIN ANALYZE reports it, using readers that no other run shares.
+        """
         self.first_goal = 0
-        """The row goal at the start of the last subquery scan, or 0 if none has run. Only a hint for `ReadAhead`."""
+        """The number of rows wanted from this scan when its subquery last ran, or 0. Only a hint for `ReadAhead`."""
         self._has_lists = any(match.many for match in access.equal)
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None

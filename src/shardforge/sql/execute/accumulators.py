@@ -1,8 +1,9 @@
 """Compiles aggregate calls into accumulators, which create, update and finalize the state of each group.
 
-Aggregates with DISTINCT or ORDER BY, ordered-set aggregates and hypothetical-set aggregates collect their input and
-compute the result at the end. Most groups have few rows, so the cost of creating and finalizing a state matters as much
-as the cost per row.
+The aggregation operator calls `begin` for each new group, `add` for its rows, and `end` for the result. Aggregates with
+DISTINCT or ORDER BY, ordered-set aggregates and hypothetical-set aggregates collect their input and compute the result
+at the end. Most groups have few rows, so the cost of creating and finalizing a state matters as much as the cost per
+row. A *narrow* type is one whose values are small enough that their memory need not be measured.
 """
 
 from __future__ import annotations
@@ -269,7 +270,7 @@ def _collection(account: Account) -> MergeSort:
 
 
 class _Direct:
-    """The direct arguments, written before WITHIN GROUP. One that uses columns is constant within a group."""
+    """The direct arguments, written before WITHIN GROUP. If they use columns, they are constant within a group."""
 
     def __init__(self, call: tree.AggregateCall, layout: Layout) -> None:
         self._functions = [compile_expression(arg, layout) for arg in call.direct_args]

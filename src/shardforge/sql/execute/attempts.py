@@ -1,13 +1,15 @@
 """Handles the side effects of a failed statement attempt that its savepoint does not undo.
 
-At READ COMMITTED, PostgreSQL evaluates a statement once. A statement that is retried here must appear to do the same:
+At READ COMMITTED, a statement that finds a concurrently modified row is retried here, whereas PostgreSQL evaluates it
+once. To hide the retry, each side effect of the failed attempt is handled as follows:
 
     sequence values           are reused by the next attempt
     advisory locks            are released when the statement ends
     settings, notifications   are rolled back
     anything else             fails the statement with 40001
 
-Invariant: side effects are observed in the session, so a function cannot hide them by how it is declared.
+Invariant: side effects are detected in the session's state, so a function that is wrongly declared stable or immutable
+cannot hide them.
 """
 
 from __future__ import annotations

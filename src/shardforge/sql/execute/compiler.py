@@ -1,4 +1,8 @@
-"""Compiles a plan into a tree of operators."""
+"""Compiles a plan into a tree of operators, for `Executable`.
+
+Plan nodes only describe the work. An operator holds the compiled expressions of one node, and opens a cursor for each
+execution.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ class Compiler:
         self.singly = singly
         """Whether the plan runs row by row (`Run.singly`)."""
         self.fast_paths = fast_paths
-        """Whether operators are allowed to use shortcuts. A session can disable them."""
+        """Whether operators may use fast paths. A session can disable them."""
         self._wrap = wrap
         self._given: Operator | None = None
         self._made: list[Operator] = []

@@ -38,7 +38,7 @@ Row = tuple[Any, ...]
 
 NO_LIMIT = sys.maxsize
 AS_FETCHED = -1
-"""A value for the number of wanted rows: the number is unknown, and other statements run between fetches."""
+"""Passed as the number of wanted rows when that number is unknown and other statements run between fetches."""
 DEFAULT_WORK_MEMORY = 256 * 1024 * 1024
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 1024, small=4)
 """The approximate number of rows in a batch that an operator returns."""
@@ -145,7 +145,10 @@ class ExecContext:
         """
 
     def account(self) -> Account:
-        """Return an account with its own `work_memory`, for rows that outlive a statement. The caller must close it."""
+        """Return a memory account with its own `work_memory`, for rows that outlive a statement.
+
+        The caller must close the account.
+        """
         return Account(Allowance(self.work_memory, self.budget, self.spill))
 
     def spools(self) -> Spools:
@@ -266,11 +269,11 @@ class Run:
         self.computed: dict[Any, Any] = {}
         """Cached values of the subexpressions that do not depend on the row, keyed by compiled function."""
         self.ctes: dict[int, Iterable[list[Row]]] = {}
-        """Rows that replace those of a WITH query. This holds the working table of a recursive query."""
+        """The working table of each recursive query. Scans of that WITH query read these rows instead of running it."""
         self.ahead: Any = None
         """The `ReadAhead` of the subquery that is about to run. The subquery's scan removes it from here."""
         self.counted: Any = None
-        """The `KeptEntries` of the index that has won a race. That index's scan removes them from here."""
+        """The index entries that `adaptive.race` read while counting. The scan of that index takes them from here."""
         self.stops = False
         """Whether the plan has side effects and the consumer can stop early. Unfetched rows must cause no effects."""
         self.singly = False
@@ -283,7 +286,7 @@ class Run:
         self.seen = 0
         """The number of rows read from tables."""
         self.budget = NO_LIMIT
-        """When `seen` exceeds this, the running plan is abandoned for its competitor (`adaptive.choice`)."""
+        """When `seen` exceeds this, the running plan is abandoned for an alternative plan (`adaptive.choice`)."""
         self.seen_max = NO_LIMIT
         self.has_seen: Callable[[Run], None] | None = None
         """Called when `seen` exceeds `seen_max`. It can raise ManyRowsError or set a new `seen_max`."""
@@ -301,7 +304,7 @@ class Run:
         """The catalog to use for queued work, if the transaction's own DDL may have changed tables since planning."""
         self.ddl_count = context.ddl_count
         self.planning: Planning | None = None
-        """None if no other session can change the definitions that the statement uses."""
+        """Replans the statement after concurrent DDL. None if no other session can change the definitions it uses."""
 
     @property
     def transaction(self) -> Transaction:
@@ -311,7 +314,9 @@ class Run:
         return reader
 
     def moment(self) -> int:
-        """Return a version that changes when the statement alters a setting that it reads, invalidating its caches."""
+        """Return a number that changes if the statement alters a setting that it reads, so caches can be
+        invalidated.
+        """
         return self.eval.settings.version if self.singly else 0
 
     async def replanned(self) -> bool:
@@ -331,7 +336,7 @@ class Run:
 
     @property
     def account(self) -> Account:
-        """The account for data that is kept until the end of the statement."""
+        """The memory account for data that is kept until the end of the statement."""
         if self._account is None:
             self._account = Account(self)
         return self._account
@@ -376,7 +381,7 @@ class Run:
             unique = ()
 
     async def load(self, table: Table, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
-        """Add new rows that `source` has encoded for this descriptor and holds until COMMIT (`Transaction.load`)."""
+        """Add new rows as a bulk load: `source` has encoded them, and holds them until COMMIT (`Transaction.load`)."""
         check_write(self.exec.session, table)
         await self.transaction.load(keys, unique, source)
 

@@ -1,4 +1,8 @@
-"""Maps ctids (`types.tid`) to the key spans that contain their rows."""
+"""Maps ctids (`types.tid`) to the key spans that contain their rows, for scans with a condition on `ctid`.
+
+A ctid that carries its row's key, or a number that determines the key, maps to that one key. A ctid can also be a
+digest of the key, in which case all rows with such ctids must be scanned.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from shardforge.sql.types.tid import NUMBER_MAX, Tid
 
 
 class CtidSpans:
-    """Finds the spans for ctids of one table. Its `ctid_column`, if any, must determine a row's entire key."""
+    """Finds the spans for ctids of one table. The table's `ctid_column`, if any, must determine a row's entire key."""
 
     def __init__(self, table: Table) -> None:
         space = self._space = space_of(table, table.indexes[0])

@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Row
 
 ALL_ROWS: Final = 1 << 50
-"""The goal of a consumer that will fetch every row. Any larger goal has the same meaning."""
+"""The `goal` argument of a consumer that will fetch every row. Any larger goal has the same meaning."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

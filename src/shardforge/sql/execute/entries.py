@@ -14,7 +14,7 @@ from shardforge.storage.rows.key_columns import read_key
 
 
 class EntryReader:
-    """Builds rows of the wanted columns from (entry key, row key) pairs. The index must cover them (`tells`)."""
+    """Builds rows of the wanted columns from (entry key, row key) pairs. The two keys must contain those columns."""
 
     def __init__(self, table: Table, index: Index, attnums: Sequence[int]) -> None:
         entry, row = IndexSpace(table, index), IndexSpace(table, table.indexes[0])

@@ -87,7 +87,10 @@ class Executable:
         self.plan = plan
         self._fast_paths = fast_paths
         self.is_outline = False
-        """Whether its partitions have yet to be chosen. If so, it only describes the statement and must not run."""
+        """Whether the plan's partitions have yet to be chosen.
+
+        Such a plan only describes the statement, and cannot run.
+        """
         self.precautions: Precautions = precautions_for(plan.root) if like is None else like[0].precautions
         wrap = None if counters is None else counters.wrap
         compiler = Compiler(wrap, fast_paths=fast_paths, singly=self.precautions.singly)
@@ -141,7 +144,7 @@ class Executable:
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
     def only_lock(self, context: ExecContext, params: Sequence[Any]) -> tuple[bytes, LockStrength] | None:
-        """Return the key and lock strength of the single row that an UPDATE locks first.
+        """Return the key and lock strength of the only row that an UPDATE modifies, which is the first lock it takes.
 
         Returns None if there is no such row, or if the statement can fail before locking it.
         """

@@ -1,7 +1,8 @@
 """Computes window frames: for each row, the rows of its partition that a window function sees.
 
 RANGE with an offset applies the offset to the row's sort value and searches for that bound (see `window_range`), so it
-requires exactly one ORDER BY key. Source: PostgreSQL 15, src/backend/executor/nodeWindowAgg.c.
+requires exactly one ORDER BY key. `peer_start` and `peer_end` give, for each row, the bounds of the rows that tie with
+it in the ORDER BY. Source: PostgreSQL 15, src/backend/executor/nodeWindowAgg.c.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ class InvertedReader:
         only = access.searches[0] if len(access.searches) == 1 and not access.searches[0].many else None
         self._is_exact = None if only is None else term_class(only.term_class, only.type_oid).is_exact
         self.may_settle = None if only is None or self._is_exact is None else only.condition
-        """The condition that needs no recheck in executions for which `is_exact` is true."""
+        """The search condition that the table scan can skip rechecking when `is_exact` is true, or None."""
 
     def is_exact(self, run: Run) -> bool:
         """Whether all rows found in this execution satisfy `may_settle`. The search must not need an outer row."""
@@ -95,7 +95,7 @@ class InvertedReader:
         return count
 
     async def _all(self, parts: Sequence[TermQuery], run: Run) -> Keys:
-        """Intersect the parts: first the plain terms, then the compound parts while many candidates remain."""
+        """Intersect the parts: first the single terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
         rows = await self._rarest(terms, run) if terms else None
         for part in parts:
@@ -164,7 +164,7 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
 
 
 def _numbered(question: TermQuery, column: int) -> TermQuery:
-    """Return the question with all its terms bound to this column of the index."""
+    """Return the term query with all its terms bound to this column of the index."""
     if isinstance(question, Term | Between):
         return question._replace(column=column)
     if isinstance(question, Some):

@@ -33,7 +33,7 @@ class LargeQuery:
         self.query = query
         self.root = root
         self._known: dict[int, int] = {}
-        """Maps the hash of each parameter set that made the query large to its remaining directly columnar runs."""
+        """For each parameter set (by hash) that made the query large, the runs left that skip the row executor."""
 
     @cached_property
     def scans(self) -> list[tree.Scan]:
@@ -84,7 +84,7 @@ class LargeQuery:
         rows = large.rows_worth(self.scans)
         if self.root.cost > rows * costs.ROW * SURE_FACTOR:
             return rows // 2
-        # Without a LIMIT, reaching this point proves a low estimate wrong: the parameters are common values.
+        # Without a LIMIT, reading this many rows proves a low estimate wrong: the parameters match many rows.
         return rows * SHORT_FACTOR if self._has_limit and self.root.cost < rows * costs.ROW else rows
 
 

@@ -1,4 +1,8 @@
-"""Computes the rows of a long VALUES list from its cells (`tree.ListedRows`)."""
+"""Computes the rows of a long VALUES list (`tree.ListedRows`) without compiling an expression for each cell.
+
+Each cell has a value and the number of a *form*: a conversion expression that similar cells share, and that is compiled
+once. If the form is *indirect*, the cell holds a parameter index instead of the value.
+"""
 
 from __future__ import annotations
 

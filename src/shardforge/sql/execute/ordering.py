@@ -52,7 +52,7 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> Sequence[int]:
 
 
 def put_in_order(rows: list[Any], order: Sequence[int]) -> None:
-    """`rows[:] = [rows[at] for at in order]`."""
+    """Reorder `rows` in place by the indexes in `order`, yielding to other sessions between portions."""
     before, place = Pile(each(rows)), 0
     for places in parts(order):
         rows[place : place + len(places)] = [before[at] for at in places]

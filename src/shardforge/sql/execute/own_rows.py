@@ -17,7 +17,7 @@ from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = limits.declare(__name__, "WRITES_MAX", 10_000, small=2)
-"""Above this many written rows and index entries, scans use key order, because each would have to visit them all."""
+"""Above this many written keys, scans return rows in key order, because each scan would have to visit all keys."""
 
 
 def has_own(writes: WriteBuffer, spans: Sequence[Bounds]) -> bool:

@@ -1,4 +1,10 @@
-"""Defines cursors over the data that an access path selects: index entries, and (row key, stored row) pairs."""
+"""Defines the cursors that read what an access path selects, as undecoded (key, value) pairs.
+
+`entries` reads one index, by point lookups or by scanning spans. The value of a secondary index entry is a row key.
+`pairs` also fetches those rows and returns (row key, stored row), which the scan operators filter and decode. For an
+inverted index, or a union of access paths (*arms*), it first collects all row keys and then fetches the rows in key
+order.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +28,7 @@ _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
 """The approximate total number of entries that are buffered while spans are merged."""
 _SIEVED_MIN: Final = 8
-"""With fewer rows than this, fetching them is faster than building the spans of all buckets to filter them."""
+"""With fewer row keys than this, fetching all rows is faster than building primary index spans to filter the keys."""
 
 
 def pairs(

@@ -48,7 +48,7 @@ type Select = Callable[[PartitionMap, Names], Iterable[int]]
 
 
 class _Value:
-    """An expression that can possibly be evaluated before the statement runs."""
+    """An expression that is evaluated before the statement runs, if that is possible."""
 
     def __init__(self, expression: Expression) -> None:
         parts = list(walk.nodes(expression))
@@ -120,9 +120,9 @@ class _NewRow:
         self._values: dict[str, _Value] = {}
 
     def select(self, values: _Values, unknown: Select, known: PartitionMap, names: Names) -> Iterable[int]:
-        """Return the row's partition at one level, or none if the statement will fail.
+        """Return the row's partition at one level, or an empty result if no partition accepts the row.
 
-        If the partition key is unknown, `unknown` makes the selection.
+        If the partition key is unknown, the callback `unknown` makes the selection.
         """
         key = []
         for name in names:
@@ -156,7 +156,7 @@ class PartitionChoice:
     """Chooses the partitions for each execution of one statement. It stores no reference to any partition."""
 
     def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
-        """The scans of `bound` must be numbered. `readings` lists where its plan reads each of them."""
+        """`bound` is the statement, with its scans numbered. `readings` lists where its plan reads each scan."""
         parts = list(walk.nodes(bound))
         self._is_steady = not any(map(_may_change_settings, parts))
         self._read = [part.table for part in parts if type(part) is tree.Scan]

@@ -1,4 +1,7 @@
-"""Decides how to keep a plan from seeing its own writes, and from reordering or repeating side effects. PURE."""
+"""Decides how to keep a plan from seeing its own writes, and from reordering or repeating side effects. PURE.
+
+`Executable` calls `precautions_for` once per plan, and follows the resulting flags in every execution.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _OPERATIONS: Final = {nodes.Insert: INSERT, nodes.Update: UPDATE, nodes.Delete: 
 
 
 class Precautions(NamedTuple):
-    """The precautions that one plan requires."""
+    """The precautions that one plan requires. In the field descriptions, "it" is the plan's statement."""
 
     changes_in_with: bool
     """Whether it has data-modifying CTEs, so that two parts of the statement can modify the same row."""

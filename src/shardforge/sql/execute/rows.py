@@ -79,7 +79,7 @@ def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
 
 
 def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
-    """Whether the predicate uses only subqueries that do not depend on the rows, so that its value is constant."""
+    """Whether the predicate is constant for all rows, because it uses only subqueries that do not depend on them."""
     is_steady = not walk.is_volatile(part) and not has_effects(part)
     return is_steady and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
 

@@ -41,7 +41,7 @@ _OPERATORS: Final[dict[Any, str]] = {
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
 _SPARED_MIN: Final = 3
-"""The rest of a condition decodes its columns separately if that skips this many columns of each rejected row."""
+"""The remaining condition decodes its own columns first, if that saves decoding this many per rejected row."""
 
 
 @final
@@ -73,7 +73,8 @@ class _Test:
 def _test_of(part: Expression, attnums: dict[ColumnId, int], first: bool) -> _Test | None:
     """Convert a predicate to a `_Test`, if possible.
 
-    `first` means that only other tests precede it, so that its operand can be any expression.
+    `first` means that all earlier predicates were converted too. Only then can the operand be an expression that may
+    fail.
     """
     if isinstance(part, tree.NullTest) and not part.row:
         attnum = _attnum(part.arg, attnums)
@@ -117,7 +118,7 @@ class ScanCondition:
         layout = layout_of(scan.columns)
         self._whole = None if scan.condition is None else compile_condition(scan.condition, layout)
         self._late = self._whole
-        """The part of the condition that is evaluated on the rows of `reader`."""
+        """The part of the condition that is evaluated last, on fully decoded rows."""
         self._tests: list[_Test] = []
         self._fields: FieldReader | None = None
         self._early: tuple[RowReader, Function] | None = None

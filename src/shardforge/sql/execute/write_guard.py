@@ -1,8 +1,8 @@
-"""Rejects rows that were encoded for a table definition other than the locked one (rule R12).
+"""Rejects rows that were encoded for an outdated table definition, or whose table is not locked (rule R12).
 
-Code that passes rows or files to a transaction also passes the descriptor that it used. The check runs at that point
-and not at COMMIT: the lock blocks other sessions' DDL until the end, but the transaction's own DDL can still change the
-table later.
+Code that passes rows or files to a transaction also passes the table descriptor that it encoded them with. The check
+runs at that point and not at COMMIT: the table lock blocks other sessions' DDL until the end, but the transaction's own
+DDL can still change the table later.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defines operators that compute one value before their rows: a guard that picks a plan, or a subquery's result."""
+"""Defines operators that compute one value before their rows: a condition that picks a plan, or a subquery's result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Finds the first rows of an ordering by alternating between two plans, with a growing budget of rows to read."""
+"""Finds the first rows of an ordering by alternating between two plans, with a growing budget of rows to read.
+
+A plan that exceeds the budget is abandoned, and the other plan starts. When both have failed, the budget is multiplied
+by GROWTH and they start again. No row is returned until one plan has finished.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ REMEMBERED_MAX: Final = 256
 
 
 class Choice(Operator):
-    """See `nodes.Choice`. Neither plan has side effects."""
+    """The operator for `nodes.Choice`. Neither plan has side effects, so either can be abandoned and rerun."""
 
     def __init__(self, plans: list[Operator], sorting: int, top: Top, budget: int) -> None:
         super().__init__(plans[0].columns)
@@ -25,7 +29,7 @@ class Choice(Operator):
         self._top = top
         self._budget = budget
         self._turns: dict[int, int] = {}
-        """The round that won, by a hash of the parameters, if it was not the first round. Only a hint."""
+        """By hash of the parameters, the attempt that succeeded, so that later executions start there. Only a hint."""
 
     def open(self, run: Run) -> Cursor:
         if first_rows(self._top, run) is None:

@@ -1,4 +1,8 @@
-"""Defines a join that starts with index lookups, and switches to a hash join once that proves cheaper."""
+"""Defines a join that starts with index lookups, and switches to a hash join once that proves cheaper.
+
+It switches when the number of left rows exceeds the planner's threshold, or earlier if a count of index entries shows
+that the right side is small. Rows that were already joined are not processed again.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
-"""The right side is not counted until hashing would be cheaper even with this many right entries."""
+"""The right side's index entries are first counted when hashing this many would be cheaper than the lookups."""
 GROWTH: Final = 4
 HASHED_FOR_A_LOOK_UP: Final = 8
 """A table of unknown size is hashed once it has at most this many rows per lookup done so far."""

@@ -19,9 +19,11 @@ GROWTH: Final = 4
 
 
 class Lead(Prelude):
-    """See `nodes.Lead`.
+    """The operator for `nodes.Lead`, which has one plan for each input that could start the join.
 
-    Each round counts up to a larger fraction of each limit, so cost scales with the winner's size.
+    Each candidate input has a limit on its index entries. Each round counts up to a larger fraction of those limits, so
+    the cost of counting is proportional to the size of the chosen input. If every input exceeds its limit, the first
+    plan runs.
     """
 
     def __init__(self, plans: list[Operator], node: nodes.Lead) -> None:

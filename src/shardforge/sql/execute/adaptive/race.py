@@ -1,4 +1,9 @@
-"""Defines a scan that switches to another index (a rival) if that index turns out to have few matching entries."""
+"""Defines a scan that switches to another index (a *rival*) if that index turns out to have few matching entries.
+
+The planned scan starts, and remembers the keys of the rows that it returns. At growing intervals, the entries of each
+rival are counted, up to a limit proportional to the rows read so far. The first rival within its limit takes over, and
+the rows that were already returned are dropped from its output.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ FIRST_ROWS: Final = limits.declare(__name__, "FIRST_ROWS", 32, small=2)
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 400, small=2)
 """The minimum number of entries to count if the rivals are counted before the scan starts."""
 MARGIN: Final = 2
-"""A rival estimated to be cheaper wins that initial count with up to this multiple of its estimated entries."""
+"""In the count before the scan starts, a rival wins if it has at most this multiple of its estimated entries."""
 GROWTH: Final = 4
 ROWS_MAX: Final = limits.declare(__name__, "ROWS_MAX", 100_000, small=8)
 """A scan that has returned this many rows stops considering rivals, so that it need not remember the keys."""
@@ -108,7 +113,7 @@ class _Racing(Cursor):
             most = max(int(self._read * rival.pace), least)
             kept: Pairs = []
             if most > self._counted and (count := await entries_up_to(rival.access, self._run, most, kept)) <= most:
-                # A run that resumes can fetch the rows at a newer snapshot than the one at which the entries were read.
+                # A cursor that locks row by row can fetch the rows at a newer snapshot, so it must reread the entries.
                 if len(kept) == count and not self._run.resumes:
                     self._entries = KeptEntries(rival.access.access, kept)
                 self._winner = rival.plan.open(self._run)

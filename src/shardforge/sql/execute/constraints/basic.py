@@ -79,7 +79,7 @@ class RowRules:
         )
         """Whether there is any rule other than NOT NULL."""
         self.shown_above: Callable[[Row, Any], str] | None = None
-        """Formats a row for errors when the statement targets an ancestor of this table."""
+        """Formats a row for error messages, if the statement targets a partitioned ancestor of this table."""
         self._on_conflict: RowRules | None = None
 
     def of_update(self, named: frozenset[int]) -> RowRules:

@@ -1,11 +1,12 @@
 """Schedules the checks of deferrable PRIMARY KEY and UNIQUE constraints, and of exclusion constraints.
 
 These are checked at the end of the statement or transaction. Until then two rows can have the same deferrable key, so
-its index entries use the format of a non-unique index. `guarded` checks a new row against concurrent transactions, and
-defines the terms guard and claim. This module decides when each check runs.
+its index entries use the format of a non-unique index. This module decides when each check runs, and `guarded` performs
+it. A *guard* is a key shared by all rows that can conflict. A *claim* is a lock under a guard that shows a row's
+uncommitted values to other transactions.
 
-As in PostgreSQL, a row whose check is postponed first gets an *early* check, which never waits or raises an error. If
-the row passes, its claim makes later writers wait, and it never waits for them.
+As in PostgreSQL, a row whose check is postponed first gets an *early* check, which never waits or raises an error. A
+row that passes needs no further check: later writers wait for its claim, and it never waits for them.
 
 Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 """
@@ -119,7 +120,7 @@ async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: R
 
 
 async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> None:
-    """After all other work, check the neighbours of rows that were removed before their check. Raises 23P01."""
+    """Recheck rows whose checks may have relied on a row that was removed unchecked. Runs last. Raises 23P01."""
     for some in run.spools.groups(gone, CHECKED_MAX):
         conflict = await index.check(await index.hidden_by(some, run), run)
         if conflict is not None:

@@ -32,7 +32,7 @@ class Viewer:
     """Formats values for the role that will read a message. Each method returns "" if the role may see nothing."""
 
     access: Access | None
-    """None for a superuser."""
+    """The role's privileges, or None for a superuser."""
     context: EvalContext
 
     def failing_row(self, table: Table, attnums: Sequence[int], row: Sequence[Any], given: Set[int]) -> str:
@@ -95,7 +95,7 @@ class Viewer:
     def _reads(self, table: Table, attnums: Sequence[int | None]) -> bool:
         """Whether the role can read these columns of every row.
 
-        None is an expression, which needs a table-level grant.
+        A None in `attnums` represents an expression, which needs a table-level grant.
         """
         if self._has_policies(table):
             return False
@@ -124,7 +124,10 @@ class Viewer:
 
 
 def current_viewer(context: EvalContext) -> Viewer:
-    """Return the viewer for the current user. A statement run for a session in another process declines here."""
+    """Return the viewer for the current user.
+
+    A statement that runs on behalf of a session in another process cannot use this, and is handed back to that session.
+    """
     return Viewer(context.session.access, context)
 
 

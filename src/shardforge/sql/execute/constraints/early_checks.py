@@ -1,4 +1,8 @@
-"""Tracks the rows of one transaction whose deferred checks were tried early (see `deferrable_keys`). PURE."""
+"""Tracks which rows of one transaction have passed an early check (see `deferrable_keys`). PURE.
+
+An early check tries a deferred constraint right after the write, without waiting or raising an error. Each row gets a
+*ticket*, a serial number by which the final check learns whether it can skip the row.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,10 @@ class EarlyChecks:
         self._open: dict[int, bytes] = {}
         """The index entries of the rows that have not passed an early check, by ticket."""
         self.provisional: list[tuple[bytes, bytes]] = []
-        """The guards and claims of those rows. They make later writers wait, but no check relies on them."""
+        """The locks that those rows hold, as (guard, claim).
+
+        They make later writers wait, but no check relies on them.
+        """
 
     def ticket(self, entry: bytes) -> int:
         """Register a new row and return its ticket, or NO_TICKET once ROWS_MAX is exceeded."""
@@ -39,7 +46,7 @@ class EarlyChecks:
         return {entry for ticket, entry in self._open.items() if ticket not in tickets}
 
     def note_passed(self, ticket: int) -> None:
-        """Record that a row has no conflict. Its claim prevents later ones."""
+        """Record that a row has no conflict. The lock that its check took (its claim) prevents later conflicts."""
         del self._open[ticket]
 
     def has_passed(self, ticket: int) -> bool:

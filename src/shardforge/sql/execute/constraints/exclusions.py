@@ -1,12 +1,13 @@
 """Checks exclusion constraints, such as `room WITH =, during WITH &&`: no two rows may satisfy all the operators.
 
 The rows that a statement writes are compared with the other rows at the end of the statement, or at commit. Rows can
-conflict only if their `=` columns are equal, so each such group of rows shares one guard (see `guarded`).
+conflict only if their `=` columns are equal. Such rows form a *group*, and share one lock key, called a guard (see
+`guarded`).
 
 If the only other column is a range with `&&`, the rows of a group do not overlap. In index order, each range then ends
-before the next begins, so a new range need only be compared with its neighbour in each span, that is, in each bucket or
-each width class. Shapes are ordered by their left edges, and a shape need only be compared with those that extend to
-it.
+before the next begins, so a new range need only be compared with its neighbour in each index span. There is one span
+per hash bucket, or per class of ranges of similar width. Geometric shapes are ordered by their left edges, and a shape
+need only be compared with those that overlap it horizontally.
 
 Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_unique_constraint).
 """
@@ -180,7 +181,11 @@ class Exclusion(GuardedIndex):
         return None
 
     async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
-        """Find rows to recheck: a removed range inside a longer one hid the longer one from its next neighbour."""
+        """Return this transaction's rows that follow the removed ranges in the index, so that they are rechecked.
+
+        Each was compared only with its neighbour. If that neighbour lay inside a longer range, an overlap with the
+        longer range was missed.
+        """
         transaction, entries = run.transaction, self._entries
         spans: list[Bounds] = []
         for row in each(gone if self._comparison.in_order else ()):

@@ -84,7 +84,9 @@ class ForeignKeys:
             reference.expect(task, changes, run, alone=alone)
 
     def referenced(self, rows: Sequence[Row], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
-        """Yield the keys that the checks of new rows will lock at the end of the statement."""
+        """Yield the keys that the checks of new rows will lock at the end of the statement, with their lock
+        requests.
+        """
         for reference in self._references:
             if not context.deferral.deferred(reference.key):
                 yield from reference.keys_of_rows(rows, context.session)
@@ -218,7 +220,7 @@ class _Reference:
         return lock is not None and lock.value is not None
 
     def _refers(self, data: bytes, values: Values) -> bool:
-        """Whether a row still has these values. A row that COPY holds back for a file (UNREAD) cannot have changed."""
+        """Whether a row still has these values. A bulk-loaded row that is not readable yet (UNREAD) is unchanged."""
         return data == UNREAD or tuple(self._pick(self._writer.decode(data))) == values
 
     async def _refuse(self, values: Values, row_keys: Sequence[bytes], run: Run) -> None:

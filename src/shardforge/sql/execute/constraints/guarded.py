@@ -215,7 +215,7 @@ class GuardedIndex(ABC):
 
 
 async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Conflict | Blocked | None:
-    """Return the obstacle to inserting a row with ON CONFLICT DO NOTHING. The row keeps its claims only if none."""
+    """Return what prevents inserting a row with ON CONFLICT DO NOTHING, or None, in which case it keeps its claims."""
     transaction = run.transaction
     taken: list[Claims] = []
     for index in indexes:
@@ -233,6 +233,6 @@ async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Confli
 
 
 async def _read_in_snapshot(entry: bytes, run: Run) -> None:
-    """Record a read of this entry, because the client learns of its row. Raises 40001 if the snapshot lacks it."""
+    """Record a read of this entry, since the conflict reveals its row. Raises 40001 if the snapshot lacks the entry."""
     if await run.transaction.get(entry) is None:
         raise serialization_failure()

@@ -111,7 +111,8 @@ class Incoming:
     def acts_on_each(self, changes: Sequence[Changed], run: Run, *, between_triggers: bool) -> bool:
         """Whether to run the action row by row. `between_triggers` means that the table has AFTER row triggers.
 
-        That is impossible if one row has taken over another's key, because its referencing rows would be changed twice.
+        Returns False if one row has taken over another row's key, because the rows that reference that key would be
+        changed twice.
         """
         is_seen = between_triggers or self.child.has_before(DELETE) or self.child.has_before(UPDATE)
         if not is_seen and len(changes) > SCANS_MAX and any(source.reads_all for source, _ in self._sources):
@@ -143,7 +144,7 @@ class Incoming:
     async def _refuse(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         """Raise 23503 if a row references a removed key.
 
-        Except with RESTRICT, another row may have taken over the key.
+        NO ACTION allows the reference if another row now has that key. RESTRICT does not.
         """
         for group in run.spools.groups(lost, NO_LIMIT):
             if referring := await self._referring(group, run, LockStrength.KEY_SHARE):
@@ -189,7 +190,8 @@ class Incoming:
             await modifier.begin(run)
             run.transaction.writes.hidden = None  # the search must see the writes of those triggers
             changes: Sequence[Changed] = []
-            for group in run.spools.groups(lost, NO_LIMIT):  # change no row yet: it could get a later group's key
+            # Change no row yet: its new value could match a key of a later group.
+            for group in run.spools.groups(lost, NO_LIMIT):
                 made = self._changes(await self._referring(group, run, strength), group, action, columns, run)
                 changes = run.spools.extended(changes, made)
             await modifier.many(changes, run)

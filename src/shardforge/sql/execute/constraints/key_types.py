@@ -91,7 +91,7 @@ def _loose_order(target: Table, column: Column) -> str:
 
 
 def _older_citexts(target: Table, key: ForeignKey) -> set[int]:
-    """Return the referenced citext columns whose older unique index distinguishes U+0130 from i, and can hold both."""
+    """Return the referenced citext columns whose unique index has the older format, in which U+0130 and i differ."""
     return {
         part.column_id
         for index in stored_indexes(target)
@@ -139,7 +139,10 @@ class KeyTypes:
         self._collations = dict(zip(key.columns, orders, strict=True))
         self._source = source
         self._is_renewed = any(other.type_oid == oids.CITEXT and other.id not in older for other in others)
-        """Whether U+0130 can reference an i, which a lookup in an older index would miss."""
+        """Whether a value with U+0130 can reference one with i.
+
+        A lookup in an older-format index would miss that row.
+        """
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]
 
     def searches(self, index: Index) -> bool:

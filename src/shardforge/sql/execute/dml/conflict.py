@@ -1,5 +1,9 @@
 """Implements ON CONFLICT: a proposed row that conflicts in an arbiter index is skipped or updates the existing row.
 
+A row's keys in the arbiter indexes, with the lock wanted on each, are its *proposal*. Locking them either reserves the
+vacant keys, so that the row can be inserted, or finds the conflicting row. Rows are processed one at a time, except
+that a large batch of independent rows is locked, inserted and updated together.
+
 Source: PostgreSQL 15, src/backend/executor/nodeModifyTable.c (ExecInsert, ExecOnConflictUpdate).
 """
 
@@ -216,7 +220,10 @@ class Conflict:
         tests = present((Feature.ROW_TESTS, has_tests))
         waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
         self.runs_through = not waits and not may_wait(rules_of(target.change))
-        """Whether the clause waits only for row locks, so that locks can be acquired ahead of their rows."""
+        """Whether the clause can wait only for row locks.
+
+        If so, locks can be acquired before their rows are processed.
+        """
         self._are_apart = not waits and UPSERT_TOGETHER.allows(target.features | tests, fast_paths=compiler.fast_paths)
         """Whether rows with different keys can be inserted and updated in any order without a visible difference."""
 

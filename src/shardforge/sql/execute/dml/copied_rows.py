@@ -1,4 +1,8 @@
-"""Feeds the rows of a COPY to an INSERT operator, a batch at a time as they arrive."""
+"""Feeds the rows of a COPY to an INSERT operator, a batch at a time as they arrive.
+
+COPY calls `begin`, then `insert` for each batch, then `finish`. It calls `insert_encoded` instead of `insert` if a
+worker process has already encoded the rows.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ class CopiedRows:
         self._context = context
         self._hides = executable.precautions.reads_snapshot
         self._whole: Run | None = None
-        """The run shared by all batches, if a batch cannot be finished separately. Otherwise each has its own run."""
+        """The run shared by all batches, if queued work must wait for the last batch. None if each has its own run."""
         self._done = 0
         """The number of rows of the current batch that have been processed."""
 

@@ -29,6 +29,6 @@ class DeleteLocks:
 
 
 def delete_locks_of(target: Target, places: Sequence[int]) -> DeleteLocks | None:
-    """Return the locks for a DELETE from this table, or None if it has no unique entries on plain columns."""
+    """Return the locks for a DELETE from this table, or None if it has no unique index that could be locked ahead."""
     indexes = [one for one in target.writer.indexes if (one.index.unique or one.index.guarded) and not one.is_computed]
     return DeleteLocks(indexes, places) if indexes else None

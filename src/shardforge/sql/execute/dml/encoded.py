@@ -1,6 +1,8 @@
-"""Inserts COPY rows that arrive already encoded, with their index entries. Only checks, locks and writes remain.
+"""Inserts COPY rows that a worker process has already encoded. This module checks, locks and writes them.
 
-A row is decoded only if its values are needed: for constraints, foreign keys, triggers or expression indexes.
+The worker also encodes the entries of *plain* indexes, which need only column values. The entries of all other indexes
+are computed here. A row is decoded only if its values are needed: for constraints, foreign keys, triggers or those
+other indexes.
 """
 
 from __future__ import annotations
@@ -28,16 +30,16 @@ class Portion(Protocol):
         ...
 
     @property
-    def others(self) -> list[tuple[bytes, int]]: ...
+    def others(self) -> list[tuple[bytes, int]]: ...  # the non-unique entries, in the same form
 
 
 class EncodedInsert:
     """Inserts encoded rows into a table whose constraints and triggers can reject them but not modify them."""
 
     def __init__(self, target: Target, source: Source | None = None) -> None:
-        """`source` holds the rows and their entries in the plain indexes, and writes them when the transaction commits.
+        """With `source`, the rows and their plain index entries are bulk loaded instead of being buffered as writes.
 
-        Nothing may read them before then.
+        `source` holds that data and writes it when the transaction commits. Nothing may read the rows before then.
         """
         self._target = target
         self._source = source

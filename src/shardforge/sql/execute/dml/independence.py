@@ -1,8 +1,8 @@
 """Decides whether an UPDATE can process its rows in portions, with the same result as processing all at once.
 
-It cannot if keys make the rows depend on each other: a row can take a unique key that a later row frees, and foreign
-key actions apply to all rows at the end of the statement. Such rows go through each step together, and are held in
-spools between steps.
+Portions are not possible if keys make the rows depend on each other: a row can take a unique key that a later row
+frees, and foreign key actions apply to all rows at the end of the statement. Such rows go through each step together,
+and are held between steps in lists that can spill to disk.
 """
 
 from __future__ import annotations

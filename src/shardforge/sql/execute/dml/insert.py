@@ -1,4 +1,8 @@
-"""Implements INSERT, including ON CONFLICT and RETURNING. COPY also inserts its rows through this operator."""
+"""Implements INSERT, including ON CONFLICT and RETURNING. COPY also inserts its rows through this operator.
+
+For each portion of source rows, `RowMaker` adds defaults and row numbers, `Inserter` fires triggers and checks
+constraints, and the rows are then stored, or passed to `Conflict` if the statement has ON CONFLICT.
+"""
 
 from __future__ import annotations
 
@@ -195,9 +199,10 @@ class Insert(TableOperator):
 
     @cached_property
     def foresight(self) -> KeyPredictor | None:
-        """Predicts the keys of an execution before it runs, if possible.
+        """An object that predicts the keys that an execution will lock, or None if they cannot be predicted.
 
-        The statement must be unable to wait for anything else, because later executions already hold their keys.
+        The statement must be unable to wait for anything but those locks, because the keys of later executions are
+        already locked while it runs.
         """
         statement, writer = self._statement, self.target.writer
         single = self._source.single if isinstance(self._source, ValuesScan) else None

@@ -1,8 +1,8 @@
 """Requests all the remote locks of an INSERT ... VALUES in one round trip (`txn.statement_locks`).
 
-The locks cover the keys of the new rows and the rows that they reference. The key of a single row can be a sequence's
-next value, which is then allocated in the same round trip. With ON CONFLICT, the arbiter keys come first and determine
-whether the others are locked.
+The locks cover the keys of the new rows and the rows that they reference. Each key has a `Wish`, which describes the
+lock that it needs. The key of a single row can be a sequence's next value, which is then allocated in the same round
+trip. With ON CONFLICT, the keys in the arbiter indexes come first and determine whether the others are locked.
 """
 
 from __future__ import annotations
@@ -78,9 +78,9 @@ class InsertLocks:
         return referenced
 
     async def _ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
-        """Request the keys of the rows that had no conflict.
+        """Request locks on the keys of the rows that had no conflict.
 
-        A leader skips these keys if any proposed row conflicts.
+        A second request is needed because a shard leader skips these keys if any proposed row conflicts.
         """
         wanted: dict[bytes, Wish] = {}
         with suppress(QueryError):
@@ -118,7 +118,7 @@ class ProposalsAhead:
         self._start = self._end = 0
 
     async def reach(self, offset: int, run: Run) -> None:
-        """Called just before the row at `offset` is processed."""
+        """Request more locks if needed. Called just before the row at `offset` is processed."""
         if offset >= self._end or not run.transaction.row_locks.has_ahead:
             count = 2 * (offset - self._start) or len(self._proposed)
             self._start, self._end = offset, offset + count

@@ -143,7 +143,7 @@ class InsertThroughTriggers(ThroughTriggers):
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         values: list[Any] = [None] * len(self._position)
-        # MERGE can have extra columns.
+        # The source row of a MERGE can have extra columns, which are ignored.
         for place, value in zip(self._places, self._markers.filled(source, run), strict=False):
             values[place] = value
         for place, default in self._defaults:

@@ -1,7 +1,10 @@
-"""Writes the replication journal of published tables (`catalog.replication.journal`).
+"""Writes the logical replication journal of published tables (`catalog.replication.journal`).
 
 The journal records, as *steps*, the row changes that cannot be reconstructed from committed row versions, such as an
 insert that the same transaction later deletes. Each change is passed to this module before it is applied.
+
+A statement's updates are ordered so that replaying them never duplicates a unique key. If updates exchange keys in a
+cycle, one is split into two steps: the old row leaves first, and the new row arrives last.
 """
 
 from __future__ import annotations
@@ -91,7 +94,7 @@ def is_step(transaction: Transaction, key: bytes) -> bool:
 
 
 def _changed(transaction: Transaction, keys: Sequence[bytes]) -> KeyTable[None]:
-    """Return the keys that the transaction has already written. A very large transaction must query its leaders."""
+    """Return the keys that the transaction has already written. A very large one must ask the shard leaders."""
     found: KeyTable[None] = KeyTable()
     for some in portions(keys):
         if any(map(transaction.has_changed, each(some))):

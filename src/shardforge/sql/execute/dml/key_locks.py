@@ -1,9 +1,9 @@
 """Locks the unique keys that updated rows release and acquire (rule R11).
 
-An UPDATE locks all its rows before it computes any new value, using the strength for rows whose keys do not change.
-PostgreSQL works row by row, and takes the right strength immediately. So before a statement waits for a key, it
-releases the locks that PostgreSQL would not hold yet. Afterwards it reacquires them, and is retried if one of those
-rows has changed.
+An UPDATE locks all its rows before it computes any new value, with the weaker lock that suffices if no key changes.
+PostgreSQL works row by row, and takes the right strength immediately. To avoid deadlocks that PostgreSQL would not
+have, a statement that must wait for a key first releases the row locks that PostgreSQL would not hold yet. After the
+wait it reacquires them, and is retried if one of those rows has changed.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ class KeyChange(NamedTuple):
 
     row: bytes
     old: list[bytes]
-    """The unique entries that the row loses. The row key comes first if a lost key can be referenced."""
+    """The unique entries that the row loses. If a foreign key can reference one, the row key is listed first."""
     new: list[bytes]
-    """The keys that must be vacant."""
+    """The keys that the row acquires, which must be vacant."""
 
 
 class FirstLocks:
@@ -88,7 +88,8 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
         await _ask_ahead(changes, transaction)
         if first is not None and first.may_give_back(transaction):
             return await _lock_row_by_row(changes, first, transaction)
-        # Lock rows first. Each streamed row needs its own call, which would release the entries that were locked ahead.
+        # Lock rows first: each row already flushed to its shard needs its own call, which would release the entries
+        # that were locked ahead.
         rows = [one.row for one in changes if one.row in one.old]
         entries = [key for one in changes for key in one.old if key != one.row]
         await transaction.lock(rows + entries, LockStrength.UPDATE, WaitPolicy.LEAVING)

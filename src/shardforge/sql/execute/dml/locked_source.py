@@ -97,9 +97,9 @@ class LockedSource:
                 self.scan = self._table
 
     def keep_only(self, offsets: Collection[int]) -> None:
-        """Allow `each` to return NULL for all other columns.
+        """Declare that only the columns at `offsets` are needed, so that `each` can return NULL for the others.
 
-        It then caches rows between passes instead of rereading.
+        `each` then caches those values between locking and modifying the rows, instead of rereading the rows.
         """
         if self._table is not None:
             self._narrowing = _Narrowing(len(self.columns), self._key, offsets)
@@ -148,7 +148,7 @@ class LockedSource:
     async def candidates(self, run: Run) -> Cursor:
         """Open a cursor over the candidates for `lock_row`.
 
-        If unobservable, all are locked first to save round trips.
+        If reading ahead in the source has no observable effect, all rows are locked first to save round trips.
         """
         if not self._is_lazy:
             return Listed(await self.rows(run, in_turn=True))
@@ -198,7 +198,7 @@ class LockedSource:
         return len(found)
 
     async def _ask_ahead(self, rows: Sequence[Row], run: Run) -> None:
-        """Have `locks` request the locks of all source rows, if other processes can be their leaders."""
+        """Request the locks of all source rows in one round trip, if their shard leaders can be in other processes."""
         if self.locks is not None and not run.exec.coordinator.is_alone:
             await self.locks.ask(self._by_keys(rows, run), run)
 
@@ -228,7 +228,7 @@ class LockedSource:
             while batch:
                 for rows in portions(batch, RUN_ROWS):
                     there = await self._locked_run(rows, run, len(kept))
-                    if self._table is None:  # only a plain scan never repeats a row
+                    if self._table is None:  # only a bare table scan is certain not to repeat a row
                         kept.add(seen.fresh([(key,) for key in there], list(there.items())))
                     elif narrowing is None:
                         kept.add([(key,) for key in there])

@@ -142,7 +142,7 @@ class Merge(Change):
         """Return the key and lock strength of each row to modify. Raises 21000 if a row would be modified twice."""
         rows = [row for row in batch if row[self._which] in self._strengths]
         keys = [row[self._key] for row in rows]
-        untouched = run.written.absent(keys) if run.written else keys  # by data-modifying CTEs
+        untouched = run.written.absent(keys) if run.written else keys  # not yet modified by a CTE
         if len(seen.fresh(untouched)) < len(keys):
             raise QueryError(
                 "MERGE command cannot affect row a second time",

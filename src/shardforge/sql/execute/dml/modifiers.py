@@ -119,7 +119,7 @@ class Inserter(Modifier):
         super().__init__(target, INSERT, tests)
 
     async def proposed(self, rows: Sequence[Row], run: Run) -> list[Row]:
-        """Return the completed rows, or none if a trigger skips the row. If `in_turn` is set, pass a single row."""
+        """Return the completed rows, or [] if a trigger skips the row. If `in_turn` is set, pass a single row."""
         if self.in_turn and rows:
             [row] = rows
             fired = await self.before_insert(row, run)

@@ -213,7 +213,9 @@ class PartitionedTarget(Target):
     def __init__(self, change: TableChange) -> None:
         super().__init__(change)
         self.has_reached_watched = False
-        """Whether an execution has reached a partition that the plan omits and that `is_watched`."""
+        """Whether an execution has added a partition whose checks or triggers can observe earlier rows
+        (`is_watched`).
+        """
         self._top = _Level(self, change, {attnum: attnum for attnum in self.writer.attnums})
         self._tables = list(tables_of(change))
         self.rules = PartitionRules(change, self.writer, self.of_new_row)
@@ -252,13 +254,13 @@ class PartitionedTarget(Target):
         return self._top.all()
 
     def has_before(self, operation: str) -> bool:
-        """See `Target`."""
+        """Whether a BEFORE ROW trigger of any partition can modify or skip a row in this operation."""
         return any(has_before(part.table, operation) for part in self._tables if part.partitions is None)
 
     async def before(
         self, operation: str, old: Row | None, new: Row | None, run: Run, assigned: frozenset[int] = frozenset()
     ) -> Row | None:
-        """See `Target`. This fires the triggers of the partition that stores the old row."""
+        """Fire the BEFORE ROW triggers of the partition that stores the old row. See `Target.before`."""
         assert old is not None, "a new row is routed before its triggers fire"
         partition = self.of_row(old, run)
         given = None if new is None else partition.down(new)
@@ -266,7 +268,7 @@ class PartitionedTarget(Target):
         return None if found is None else partition.up(found)
 
     async def insert(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> list[bytes]:
-        """See `Target`."""
+        """Store each new row in its partition, and return the row keys. See `Target.insert`."""
         keys = [b""] * len(rows)
         for partition, offsets in self._grouped([self.of_row(row, run) for row in rows]):
             try:
@@ -289,7 +291,7 @@ class PartitionedTarget(Target):
         return found.items()
 
     def leaves_partition(self, change: Changed, ctx: Any) -> bool:
-        """See `Target`."""
+        """Whether an updated row no longer belongs in the partition that stores it."""
         partition = self.of_row(change.old or (), ctx)
         return not partition.target.rules.fits(partition.down(change.new or ()), ctx)
 
@@ -299,7 +301,7 @@ class PartitionedTarget(Target):
         return followed and any(self.leaves_partition(change, run) for change in each(changes))
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
-        """See `Target`. This also moves rows between partitions, but must not be used if `moves_in_turn` is true."""
+        """Replace locked rows, moving them between partitions if needed. Not valid if `moves_in_turn` is true."""
         spools = run.spools
         moved: Sequence[Row] = []
         for partition, own in self._by_old_row(changes, run):
@@ -324,7 +326,7 @@ class PartitionedTarget(Target):
             await run.changed()
 
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
-        """See `Target`."""
+        """Remove locked rows from their partitions."""
         for partition, own in self._by_old_row(changes, run):
             gone = run.spools.of(Changed(change.key, partition.down(change.old or ()), None) for change in own)
             await partition.target.delete(gone, run)

@@ -1,4 +1,7 @@
-"""Runs DML that reads, locks, writes and returns one row at a time, as PostgreSQL does (`Run.singly`)."""
+"""Runs DML that reads, locks, writes and returns one row at a time, as PostgreSQL does.
+
+This is used instead of batches when the order of a statement's side effects is observable (`Run.singly`).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.spilling.spools import KeySet
 
 QUICK_RETRIES: Final = 2
-"""Retries made at the first changed row. After that, all rows are locked before retrying, to ensure progress."""
+"""This many retries start at the first changed row. Later ones first lock all remaining rows, to ensure progress."""
 
 
 class RowChange(Protocol):

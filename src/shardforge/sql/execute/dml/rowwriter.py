@@ -44,7 +44,7 @@ class RowWrites:
     """The writes for some rows and their index entries, and the keys among them that must be locked."""
 
     def __init__(self, rows: list[bytes]) -> None:
-        """`rows` lists the row keys, or is empty if they need no lock."""
+        """`rows` lists the row keys, or is empty if they need no lock. It starts `unique`, the list of keys to lock."""
         self.unique = rows
         self.places = list(range(len(rows)))
         """The position of the row that each unique key belongs to."""
@@ -213,7 +213,11 @@ class IndexWriter:
                 self._add(row, offset, keys[offset], ctx, new)
 
     def leaving(self, entry: Entry) -> Entry:
-        """Return an entry for deletion. In a guarded index it is locked like a unique one, so new rows wait for it."""
+        """Return an entry for deletion.
+
+        For a deferrable key or an exclusion constraint, the entry is marked as unique. It is then locked, so that new
+        rows wait for the deletion.
+        """
         return Entry(entry.key, unique=True) if self._is_guarded else entry
 
     def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:

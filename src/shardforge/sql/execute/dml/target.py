@@ -114,7 +114,7 @@ class Target:
 
     @cached_property
     def features(self) -> Feature:
-        """The features of the table and its partitions, which determine the shortcuts that a statement can use."""
+        """The features of the table and its partitions, which determine the fast paths that a statement can use."""
         return features_of_change(self.change)
 
     # ---- inserting -------------------------------------------------------------------------------
@@ -163,7 +163,7 @@ class Target:
     # ---- changing --------------------------------------------------------------------------------
 
     def affected(self, assigned: frozenset[int]) -> Affected:
-        """The columns affected by an update that sets these."""
+        """Return the columns affected by an update that sets the `assigned` columns."""
         found = self._affected.get(assigned)
         if found is None:
             change, fires = self.change, has_before(self.table, UPDATE)
@@ -434,7 +434,10 @@ class Target:
     async def queue_after(
         self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
     ) -> None:
-        """Queue that work for written rows: row by row if triggers can observe the order, otherwise as one batch."""
+        """Queue the checks, foreign key actions and AFTER triggers for written rows.
+
+        They are queued row by row if triggers can observe the order, and otherwise as one batch.
+        """
         triggers = self._after_triggers(operation, affected)
         if not (triggers or self.keys.any or self.deferrable.any):
             return

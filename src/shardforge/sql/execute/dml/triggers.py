@@ -151,7 +151,11 @@ class Triggers:
     async def _fire_queued(
         self, trigger: Trigger, operation: str, transition: Transition | None, items: Sequence[Any], run: Run
     ) -> None:
-        """`items` is the old and new row, or for a statement-level trigger the `endings` count at queueing."""
+        """Fire a queued AFTER trigger.
+
+        For a row-level trigger, `items` is the old and the new row. For a statement-level trigger, it holds the value
+        of `endings` when the trigger was queued, which detects a superseded instance.
+        """
         if trigger.row:
             event = self._event(operation, items[0], items[1])
         elif transition is not None and transition.endings == items[0]:

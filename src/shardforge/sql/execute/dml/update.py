@@ -1,4 +1,9 @@
-"""Implements the UPDATE and DELETE operators."""
+"""Implements the UPDATE and DELETE operators.
+
+`LockedSource` finds and locks the rows, and an `Updater` or `Deleter` then modifies them. Rows are processed in
+independent portions if the table allows it, one at a time if triggers or functions can observe the order, and otherwise
+all together.
+"""
 
 from __future__ import annotations
 

@@ -52,7 +52,10 @@ def _use(call: tree.Call) -> CallSite:
 
 
 def _actual_type(argument: tree.Expression) -> int:
-    """As in PostgreSQL, a `record` parameter takes its argument's row type, including the fields' type modifiers."""
+    """Return the type that the function receives for an argument.
+
+    As in PostgreSQL, a `record` parameter takes its argument's row type, including the fields' type modifiers.
+    """
     return argument.arg.type if isinstance(argument, tree.Relabel) and argument.type == oids.RECORD else argument.type
 
 
@@ -99,7 +102,7 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     if expression.volatile == "v" and expression.proc < FIRST_USER_OID and of_node(expression) & IRREVERSIBLE:
         return _with_context(partial(_irreversibly, found), compiled, strict=expression.strict)
     if found.needs_context:
-        # Routines can recurse, and each call through a compiled form would use C stack space, so they are excluded.
+        # User routines skip the mypyc-compiled forms: they can recurse, and each such call would use C stack space.
         if expression.strict and len(args) in _STRICT_WITH_CONTEXT and expression.proc < FIRST_USER_OID:
             return _STRICT_WITH_CONTEXT[len(args)](call, *compiled)
         return _with_context(call, compiled, strict=expression.strict)

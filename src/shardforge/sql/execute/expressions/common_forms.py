@@ -33,7 +33,7 @@ def outer_column(column_id: Any) -> _Function:
 
 
 def kept(function: _Function) -> _Function:
-    """Cache the value of a function of the parameters for the duration of a run. Other contexts do not cache."""
+    """Cache a function of the parameters for the duration of a `Run`. With any other `ctx`, nothing is cached."""
     return lambda row, ctx: _kept(function, ctx)
 
 

@@ -1,4 +1,8 @@
-"""Dispatches expressions to their compilers, and compiles the leaf nodes. See the package docstring."""
+"""Compiles an expression into a function `f(row, ctx)`, by dispatching on its node type.
+
+The other modules of the package register their compilers with `compiles`, and this one compiles the leaf nodes. A
+*layout* maps each column id to its position in `row`. See the package docstring.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compiles `Counterpart`, which maps a date, timestamp or timestamptz to its equivalents in another of these types."""
+"""Compiles `Counterpart`, which maps a date, timestamp or timestamptz to its equivalents in another of these types.
+
+The planner uses it so that an index on one type can serve a comparison with another.
+"""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ class Dependence(IntEnum):
 
 
 DEPTH_MAX: Final = 16
-"""Each level of an expression inspects the levels below it. This limit keeps the total cost linear."""
+"""Expressions nested deeper than this count as row-dependent. Every level is analyzed, so this keeps cost linear."""
 _STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
 """The stable functions of these families read only the context that `Dependence.SESSION` covers."""
 _STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
@@ -100,6 +100,6 @@ def _of_function(oid: int) -> Dependence:
 
 
 def _of_text(oid: int) -> Dependence:
-    """Text conversion of object names and enum labels uses the current catalog, so it is never cached."""
+    """Return what a type's text conversion depends on. Object names and enum labels use the catalog, and give ROW."""
     has_names = oid >= FIRST_USER_OID or type_by_oid(oid).name.startswith(("reg", "_reg"))
     return Dependence.ROW if has_names else Dependence.SESSION

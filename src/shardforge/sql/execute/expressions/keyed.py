@@ -1,9 +1,10 @@
-"""Evaluates many conditions that compare the same values with different constants by one dictionary lookup.
+"""Uses one dictionary lookup to evaluate many conditions that compare the same expressions with different constants.
 
     CASE WHEN id = 1 THEN ... WHEN id = 2 THEN ...    an ORM's bulk update
     (a, b) IN ((1, 2), (3, 4), ...)                   a bulk fetch by composite key, which is bound as an OR
 
-Such a statement has one condition per row, so testing the conditions in sequence would take quadratic time.
+Such a statement has one condition per row, so testing the conditions in sequence would take quadratic time. The
+compared expressions (`id`, or `a` and `b`) are called *subjects*.
 """
 
 from __future__ import annotations

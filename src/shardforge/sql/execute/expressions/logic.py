@@ -122,7 +122,7 @@ def _case(expression: tree.Case, layout: Layout) -> Function:
 
 
 def _keyed_case(expression: tree.Case, find: Function, layout: Layout) -> Function:
-    """`find` returns the index of the arm that matches a row, or a negative number."""
+    """Compile a CASE whose arm is found by one lookup. `find` returns the arm's index, or a negative number."""
     results = [compile_expression(then, layout) for _, then in expression.whens]
     otherwise = compile_optional(expression.otherwise, layout) or common_forms.constant(None)
     return lambda row, ctx: (results[place] if (place := find(row, ctx)) >= 0 else otherwise)(row, ctx)

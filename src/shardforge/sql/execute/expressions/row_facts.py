@@ -1,4 +1,4 @@
-"""Computes system columns for rows that are in memory and not read by a scan, in RETURNING and DO UPDATE."""
+"""Computes `ctid` and `xmin` for rows that do not come from a scan, in RETURNING and ON CONFLICT DO UPDATE."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compiles `Edge`, which computes one bound of a shape's extent."""
+"""Compiles `Edge`, which computes the left or right x coordinate of a geometric value, as an index bound."""
 
 from __future__ import annotations
 

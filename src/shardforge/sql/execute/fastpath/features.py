@@ -1,8 +1,8 @@
 """Enumerates the table features that make modifying a row more than just storing it. PURE.
 
-Each shortcut (`shortcuts.py`) lists the features that it supports. A feature that is added here therefore disables
-every shortcut for the tables that have it, until it is explicitly allowed there. A test fails if a new descriptor field
-is neither read here nor listed as harmless.
+A *shortcut* (`shortcuts.py`) is a faster method of modifying rows, and lists the features that it supports. A feature
+that is added here therefore disables every shortcut for the tables that have it, until it is explicitly allowed there.
+A test fails if a new field of a table descriptor is neither read here nor listed as harmless.
 """
 
 from __future__ import annotations

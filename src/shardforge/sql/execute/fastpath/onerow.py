@@ -3,11 +3,12 @@
     encode the key -> lock -> assignments, entries and RETURNING (`row_functions`) -> write to a `RowStore`
 
 A plan qualifies if it affects only one row (`shortcuts.py`) and none of its expressions can wait. If locking the row
-requires a remote call, the session makes that call (`MissingRow`). Any other case, such as a duplicate key or a second
-change to a published row, falls back to the operators.
+requires a remote call, `try_change` returns a `MissingRow`, and the session makes that call. In any other case that it
+cannot handle, such as a duplicate key or a second change to a published row, the fast path *declines*: it returns None,
+and the statement runs through the operators.
 
 Invariant: the write is the last step, so a change that raises an error or declines has written nothing and can be
-retried. The transaction keeps any lock that it took, as if the operator had taken it.
+retried. The transaction keeps any lock that the change took, as if the operator had taken it.
 """
 
 from __future__ import annotations
@@ -50,9 +51,9 @@ class OneRow(ABC):
         self._indexes = list(indexes)
         self._published = target.journal is not None
         self.is_self_contained = not may_wait(rules_of(target.change))
-        """Whether a leader can commit it on its own.
+        """Whether the row's shard leader can run and commit the change as a transaction of its own.
 
-        A function in a CHECK or an index could write or lock other rows.
+        False if a function in a CHECK or an index could write or lock other rows.
         """
 
     @abstractmethod

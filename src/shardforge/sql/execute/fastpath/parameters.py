@@ -20,7 +20,7 @@ class Parameters:
 
 
 class MissingRow:
-    """A statement's only row, which must be requested from its leader. This holds the state needed to resume."""
+    """Returned by a fast path whose row must be requested from its shard leader. It holds the state to resume with."""
 
     __slots__ = ("context", "ctx", "key")
 

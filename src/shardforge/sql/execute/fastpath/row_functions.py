@@ -28,7 +28,10 @@ if TYPE_CHECKING:
 
 
 def update_function(statement: tree.Update, scan: nodes.TableScan, target: Target, *, has_entries: bool) -> Generated:
-    """Generate a function that returns (patched row, index entry writes, RETURNING row), or None to decline."""
+    """Generate a function that returns (patched row, index entry writes, RETURNING row).
+
+    The generated function returns None if the statement must use the general path instead.
+    """
     assigned, values = zip(*statement.assignments, strict=True) if statement.assignments else ((), ())
     writer, rules = target.writer, target.rules.of_update(target.affected(frozenset(assigned)).named)
     returned = () if statement.returning is None else statement.returning_expressions

@@ -1,7 +1,8 @@
 """Defines the stores in which a single-row change locks and writes, behind one interface for `onerow.py`.
 
 The change runs either in the session's transaction, or as a *lone change*: a single-row change that is a transaction by
-itself, and that the row's leader commits in one call.
+itself, and that the row's shard leader commits in one call. The leader collects its locks and writes in a `Draft`. To
+*decline* is to give up this fast path, so that the statement runs through the operators.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ type Writes = list[tuple[bytes, bytes | None]]
 class RowStore(ABC):
     """The locking and writing interface for one execution of a single-row change.
 
-    No method waits. One that would have to wait returns None or raises DeclinedError.
+    No method waits. A method that would have to wait returns None or raises DeclinedError.
     """
 
     def __init__(self, transaction: Transaction | None) -> None:
@@ -51,7 +52,7 @@ class RowStore(ABC):
         return self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK) is not None
 
     def lock_new_key(self, key: bytes) -> bool:
-        """Lock a key that must be vacant. On a duplicate this declines, and the operator reports the error."""
+        """Lock a key that must be vacant. Returns False on a duplicate, and the general path then reports the error."""
         newest = self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK)
         return newest is not None and newest[1] is None
 

@@ -1,7 +1,8 @@
 """Answers a query for few rows synchronously, without a task and usually without a snapshot.
 
 A plan qualifies if it only reads tables, and none of its expressions can wait or return a different value when
-reevaluated. The fast path declines if it would have to wait, runs too long or finds many rows. The query then runs on
+reevaluated. No commit can run during a synchronous read, so the latest row versions are consistent without a snapshot.
+The fast path *declines* (gives up) if it would have to wait, runs too long or finds many rows. The query then runs on
 the general path. A read by key does not even need cursors, and can resume when its row arrives from another process.
 """
 
@@ -53,9 +54,10 @@ class ShortQuery:
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | MissingRow | Shard | None:
-        """Run the query, inside or outside a transaction. Returns None to decline.
+        """Run the query, inside or outside a transaction, and return its rows, or None to decline.
 
-        A returned shard means that the query could read that shard's local copy, given a snapshot and the read index.
+        A `MissingRow` means that the caller must fetch that row, and then call `rows_of`. A `Shard` means that the
+        query could read that shard's local replica, once the caller has a snapshot and the Raft read index.
         """
         if self._executions_to_skip:
             self._executions_to_skip -= 1
@@ -75,7 +77,7 @@ class ShortQuery:
     def try_rows_at(
         self, snapshot: Timestamp, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | Shard | None:
-        """Like `try_rows`, using cursors. A nonzero snapshot requires that the transaction `sees_newest`."""
+        """Like `try_rows`, using cursors. A nonzero `snapshot` is allowed only if the transaction `sees_newest`."""
         newest = context.newest
         if newest is None:
             newest = context.newest = Newest(context.coordinator)

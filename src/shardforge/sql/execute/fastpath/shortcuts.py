@@ -55,7 +55,10 @@ DELETE_IN_PORTIONS: Final = Shortcut(_SIMPLE | INDEXES | FOREIGN_KEYS | Feature.
 DELETE_READ_ONCE: Final = Shortcut(
     _REWRITING | _OWN_VALUES & ~Feature.COMPUTED_INDEX | _COLUMNS | FOREIGN_KEYS | Feature.UNFINISHED_INDEX
 )
-"""A large DELETE saves the indexed columns as it locks the rows. They are short, and it needs no others."""
+"""A large DELETE saves the indexed columns as it locks the rows, instead of rereading the rows later.
+
+Those columns are short, and it needs no others.
+"""
 
 _ENCODED: Final = _OWN_VALUES | _KEYS | INDEXES | Feature.RULE | Feature.ROW_SECURITY | Feature.PUBLISHED
 
@@ -63,12 +66,12 @@ COPY_BY_WORKER: Final = Shortcut(_ENCODED | Feature.ROW_TRIGGER | Feature.STATEM
 """A worker process encodes the rows of a COPY, so nothing may modify them afterwards."""
 
 COPY_UNREAD: Final = Shortcut(_ENCODED & ~(Feature.LATE_FOREIGN_KEY | Feature.GUARDED_INDEX))
-"""The worker holds the rows until the commit, so nothing may read them earlier."""
+"""The COPY worker holds the rows until the commit, so nothing may read them earlier."""
 
 COPY_AS_FILES: Final = Shortcut(
     Feature.RULE | Feature.ROW_SECURITY | Feature.REFERENCED | Feature.INVERTED_INDEX | Feature.UNFINISHED_INDEX
 )
-"""The worker writes the table's files, and evaluates no expression."""
+"""The COPY worker writes the table's storage files directly, and evaluates no expression."""
 
 EMPTY_BY_DELETE: Final = Shortcut(_OWN_VALUES | _COLUMNS | INDEXES | FOREIGN_KEYS)
 """ON COMMIT DELETE ROWS runs a DELETE instead of a TRUNCATE. The difference must not be observable."""

@@ -31,7 +31,7 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200
-"""The approximate memory of a state, excluding its wide values."""
+"""The approximate memory of a state, excluding large values, which are measured separately."""
 WRAPPING_BYTES: Final = 200
 """The approximate memory of the lists and tuples around a collected row's keys and values."""
 GROUPS_SORTED_MAX: Final = limits.declare(__name__, "GROUPS_SORTED_MAX", 64, small=2)
@@ -61,7 +61,7 @@ class Aggregate(Operator):
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
-        source = self._source.open(run)  # with side effects, batching would change the order of the aggregates' calls
+        source = self._source.open(run)  # batching would reorder the side effects of the aggregates' arguments
         return _Aggregated(self, BatchLimiter(source, singly=True) if self._has_changes else source, run)
 
     def masks(self, places: Sequence[int]) -> Row:
@@ -109,7 +109,7 @@ class _Groups:
         self._run = run
         self._account = account
         self._outer = outer
-        """The parent groups that spilled these rows."""
+        """If these groups aggregate a spilled partition, the `_Groups` that spilled it."""
         self._level: int = 0 if outer is None else outer._level + 1
         self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
         """Maps each key to (key values and carried values, one state per aggregate call)."""

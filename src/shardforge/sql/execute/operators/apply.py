@@ -48,7 +48,7 @@ _UNKNOWN = object()
 
 @dataclass(frozen=True, slots=True)
 class Collected:
-    """The rows that a subquery's test is applied to; `members` is set when the test is membership."""
+    """The rows that a subquery's test is applied to. For IN or NOT IN, `members` holds them as a set."""
 
     rows: Sequence[Row]
     members: Container[Any] | None = None
@@ -311,7 +311,7 @@ class _TicketEvaluator:
         self._batch = batch
 
     def value(self, ticket: Row, run: Run, shared: bool) -> Any:
-        """Return the subquery's value for a ticket. See `LazyColumn.shared`."""
+        """Return the subquery's value for a ticket. If `shared`, repeated uses for one row get the same value."""
         apply, subquery = self._apply, self._subquery
         if ticket is self._last and (shared or self._remembers) and not apply.tests_anew:
             return self._last_value

@@ -1,12 +1,16 @@
 """Defines `Operator`, the executable form of a plan node, and the simple operators.
 
 `open(run)` returns a cursor over the rows of one execution (see `cursors`). An operator holds no per-execution state,
-so it can run several times concurrently. A cursor passes its row goal on to its source if each source row produces at
-most one row. A source that reads from storage starts with a batch as small as the goal.
+so it can run several times concurrently. Each fetch has a *goal*: the number of rows that the consumer is certain to
+use. A cursor passes the goal on to its source if each source row produces at most one row. A source that reads from
+storage starts with a batch as small as the goal.
 
 If the consumer can stop early (`Run.stops`), an operator with side effects processes no more rows than its goal
 (`as_needed`), and no operator buffers rows to fill a batch. Rows that are never fetched therefore have no side effects.
 If the order of side effects is observable (`Run.singly`), the operator processes one row at a time.
+
+System catalog rows are generated on demand, so a join can *narrow* a catalog scan: it passes down the key values of its
+other side, and only those rows are generated.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ type Expectant = Callable[[list[Row], Run], Awaitable[None]]
 OF_FEW_SCHEMAS: Final = 1
 FEW_ROWS: Final = 2
 FEW_SCHEMAS: Final = 3
-"""The grades of `Operator.selective`. Rows that represent schemas rank highest: they also narrow a name search."""
+"""The grades of `Operator.selective`. A few schema rows rank highest, because they also narrow a search by name."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -58,12 +62,12 @@ class Operator(ABC):
         self.columns = columns
         self.layout = layout_of(columns)
         self.selective = 0
-        """How well its rows restrict the rows needed from a catalog table: 0, or one of the grades above."""
+        """How strongly this operator's rows can narrow a catalog scan that they join: 0, or one of the grades above."""
         self.has_effects = False
         """Whether its own processing of a row has side effects (`bind/effects.py`)."""
 
     def narrows(self, column: ColumnId) -> bool:
-        """Whether it runs faster if only rows with certain values in this column are needed."""
+        """Whether `narrow` is supported for this column, which makes the operator faster if few values are needed."""
         del column
         return False
 

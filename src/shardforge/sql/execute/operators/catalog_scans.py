@@ -1,4 +1,9 @@
-"""Scans system catalog tables, looking up or generating only the rows that the conditions and joins need."""
+"""Scans system catalog tables, looking up or generating only the rows that the conditions and joins need.
+
+Each execution collects the wanted column values, from its own conditions and from joins above it (`narrow`). It
+resolves them to a set of schemas or relations, and produces the rows for those. Extra rows are harmless, because the
+conditions are still evaluated above the scan.
+"""
 
 from __future__ import annotations
 

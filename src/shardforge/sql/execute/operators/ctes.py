@@ -104,7 +104,7 @@ class CteRows:
 
     async def more(self, goal: int) -> list[Row] | None:
         """Compute and cache the next batch. Returns None at the end."""
-        if self._failure is not None:  # first raised in a subquery whose value was not needed
+        if self._failure is not None:  # an earlier reader hit this error in a subquery whose value was not needed
             raise self._failure
         if self._source is None:
             return None

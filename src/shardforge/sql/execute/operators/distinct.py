@@ -214,9 +214,9 @@ class _Counted:
         self._intersect = intersect
         self._level = level
         self._counts: MutableMapping[Any, int] = {}
-        """Without ALL, each key counts once.
+        """The number of right rows with each key. Without ALL, each key counts once.
 
-        After its row is returned, INTERSECT removes the key and EXCEPT adds it.
+        Once a left row is returned without ALL, INTERSECT removes its key and EXCEPT adds it, to suppress duplicates.
         """
         self._rights: HashPartitions | None = None
         self._lefts: HashPartitions | None = None

@@ -35,7 +35,10 @@ SetFunction = Callable[[Any, Any], Iterable[Any]]
 
 
 def compile_set(call: tree.Call, layout: Layout, *, on_demand: bool = False) -> SetFunction:
-    """Compile a set-returning call into a function from a row to its values. A strict one returns none for a NULL."""
+    """Compile a set-returning call into a function from a row to its values.
+
+    A strict call with a NULL argument returns an empty set.
+    """
     found = implementation_for(call, on_demand=on_demand)
     arguments = [compile_expression(arg, layout) for arg in call.args]
     function, strict, contextual = found.call, call.strict, found.needs_context
@@ -203,7 +206,7 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         given = [argument(row, ctx) for argument in arguments]
         records: Iterable[Any] = read(ctx.eval, *given)
-        if checks and not (call.strict and None in given):  # a row of NULLs then represents a missing record
+        if checks and not (call.strict and None in given):  # for a NULL argument, a row of NULLs means no record
             records = map(partial(checked, ctx), records)
         return records if len(call.columns) > 1 else (record[0] for record in records)
 
@@ -251,7 +254,7 @@ class ProjectSet(Operator):
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
         leading = tuple(takewhile(lambda output: not walk.has_set(output), outputs))
-        # Otherwise PostgreSQL runs them first.
+        # If a set-returning call is nested in an expression, PostgreSQL runs the sets before any output.
         are_bare = all(any(call is output for output in outputs) for call in sets)
         shows = sees(sets, observable(leading)) or sees(leading, observable(sets))
         count = len(leading) if are_bare and shows else 0

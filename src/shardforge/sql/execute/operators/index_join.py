@@ -1,4 +1,9 @@
-"""Implements the index lookup join, which looks up the matches (partners) of a whole batch of left rows at once."""
+"""Implements the index lookup join, which looks up the matches (*partners*) of a whole batch of left rows at once.
+
+A lookup by unique key is one multi-key read for the batch. Otherwise the spans of all left rows are read in one scan
+or, for a semi or anti join, in rounds until each row has a match. If batching is impossible, as with an inverted index,
+each left row gets its own cursor.
+"""
 
 from __future__ import annotations
 
@@ -63,9 +68,10 @@ class IndexJoin(Operator):
 
 
 class _Ahead:
-    """Prefetches the matches for many executions of a join. For remote data, each would cost a round trip.
+    """Prefetches the matches for many executions of a join, which would each cost a round trip for remote data.
 
-    The left operator references this object instead of the join, to avoid a reference cycle.
+    This applies to a join inside a correlated subquery. The left operator references this object instead of the join,
+    to avoid a reference cycle.
     """
 
     def __init__(self, right: TableScanOperator, right_nulls: Row | None, *, keeps_alone: bool) -> None:

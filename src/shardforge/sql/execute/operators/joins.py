@@ -2,7 +2,10 @@
 
 The right side is the build side. A hash join, or a nested loop that is not lateral, keeps it in memory. If it is too
 large, both sides spill to disk, partitioned by the hash of their keys, and are joined partition by partition. In an
-outer join, rows without a match (a partner) are padded with NULLs.
+outer join, rows without a match (a *partner*) are padded with NULLs.
+
+If one side scans a system catalog table and the other is small, a hash join *narrows* that scan: it passes down the
+small side's key values, so that only those catalog rows are generated.
 """
 
 from __future__ import annotations

@@ -59,7 +59,10 @@ class KeptKeys(Operator):
         return key in known.keys or (not known.is_complete and await self._read(known, key, run))
 
     async def _read(self, known: _Known, key: Any, run: Run) -> bool:
-        """Read further than before, and at least until `key` is found (any row, if None). Return whether it was."""
+        """Read further than before, and at least until `key` is found (any row, if None).
+
+        Return whether it is found.
+        """
         least, count, is_found = max(known.count * _GROWTH, self._first), 0, False
         cursor = self._source.open(run)
         try:

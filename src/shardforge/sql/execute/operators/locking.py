@@ -92,7 +92,7 @@ class LockRows(Operator):
         skips = self._policy is WaitPolicy.SKIP and self._strength is not LockStrength.KEY_SHARE
         self.sends_candidates = skips and len(self._keys) == 1 and not source_has_effects
         self.skipped = 0.0
-        """The moving average of rows skipped in recent runs. It only affects the number of candidates."""
+        """The moving average of rows skipped in recent runs. It decides how many spare candidates are sent."""
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()

@@ -17,7 +17,7 @@ from shardforge.sql.execute.operators.sorting import order_key
 
 
 class MergeAppend(Operator):
-    """See `nodes.Append`. No source has side effects."""
+    """The operator for a `nodes.Append` with sort keys. No source has side effects."""
 
     def __init__(self, columns: tuple[ColumnId, ...], sources: list[Operator], keys: Sequence[tree.SortKey]) -> None:
         super().__init__(columns)

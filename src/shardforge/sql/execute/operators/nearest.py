@@ -35,7 +35,10 @@ _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 
 def value_ahead(operand: Function, run: Run) -> Any:
-    """Evaluate the distance operand early, or return None on an error. The sort raises it if any row qualifies."""
+    """Evaluate the distance operand early, or return None on an error.
+
+    The sort above raises that error if any row qualifies.
+    """
     try:
         return operand((), run)
     except QueryError:

@@ -1,4 +1,8 @@
-"""Implements the table scan, which decodes and filters the pairs that its access path selects."""
+"""Implements the table scan, which decodes and filters the (key, value) pairs that its access path selects.
+
+A scan of the primary index also pushes its condition down to remote shards (`remote_filter`). In a correlated subquery,
+the scan can take pairs that were prefetched for its outer row (`read_ahead`).
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,9 @@ class TableScanOperator(Operator):
         return ScanCondition(replace(node, condition=walk.conjunction(rest)))
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
-        """Return None if a remote filter would exclude nothing, or the scan is not over spans of the primary index."""
+        """Return the builder of remote filters, or None unless the scan reads primary index spans and can
+        filter them.
+        """
         node, access = self.node, self.access
         if not access.primary or node.access.point:
             return None
@@ -72,7 +78,7 @@ class TableScanOperator(Operator):
         return RemoteFilterMaker(node.table, attnum_of, node.condition, owner)
 
     def remote_filter(self, run: Run, rows_wanted: int | None = None) -> RemoteFilter | None:
-        """Return the filter that a remote shard can apply in this execution. `rows_wanted` rows will be fetched."""
+        """Return the filter for remote shards in this execution, if any. `rows_wanted` is the consumer's row limit."""
         maker, access = self._maker, self.node.access
         if maker is None:
             return None

@@ -1,4 +1,7 @@
-"""Checks FOR KEY SHARE above READ COMMITTED, which accepts a row newer than the snapshot if its keys are unchanged."""
+"""Checks FOR KEY SHARE at REPEATABLE READ and SERIALIZABLE.
+
+That lock accepts a row that was updated after the snapshot, but only if the row's unique keys are unchanged.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Implements ORDER BY and LIMIT."""
+"""Implements ORDER BY and LIMIT.
+
+A sort under a small LIMIT (its `top`) keeps only the best rows so far. Any other sort reads all rows, and becomes an
+external merge sort if they do not fit in memory.
+"""
 
 from __future__ import annotations
 
@@ -205,7 +209,8 @@ class _FirstRows:
         best: list[Row] = []
         uncounted: list[Row] = []  # accounted for at the next batch, so small queries skip accounting
         last: Row | None = None
-        spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None  # it returns rows in batches
+        # Even without a spill, for batched output.
+        spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
                 order.count_keys(uncounted, run, account)

@@ -67,7 +67,10 @@ def _settled_by_shift(distance: Function, direction: int, rows: Sequence[Row], _
 
 
 def _settled_by_frame(frames: FrameFinder, rows: Sequence[Row], peers: Peers, run: Run) -> int:
-    """A frame is complete once a row past its end has arrived. Frame ends never move backwards."""
+    """Return the number of leading rows whose frames are complete, because a row past their end has arrived.
+
+    Frame ends never move backwards, which allows a binary search.
+    """
     return bisect_left(frames.bounds(rows, peers.start, peers.end, run).last, len(rows))
 
 
@@ -82,7 +85,7 @@ class _Streamed(Staged):
         """The rows of the current partition, whose key is `_key`."""
         self._arguments = self.hold(Account(run))
         self._known = Spool(self._arguments)
-        """The partition's late arguments so far, which must not be reevaluated."""
+        """The values of the arguments with side effects, for the partition so far. They must not be reevaluated."""
         self._key: Row = ()
         self._given = 0
         """The number of the partition's rows that have been returned."""

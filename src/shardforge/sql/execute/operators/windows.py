@@ -1,7 +1,8 @@
 """Implements window functions. Rows are sorted by partition and order, and each is given its peers and its frame.
 
 Aggregates over a frame that only grows, because it starts at the start of the partition, are accumulated incrementally.
-Other frames are recomputed for each row.
+Other frames are recomputed for each row. *Late arguments* are arguments with side effects, which are evaluated only
+when a frame reaches their row (`window_arguments`).
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class Window(Operator):
         if call.order_by:
             raise QueryError("aggregate ORDER BY is not implemented for window functions", "0A000")
         compiled, frames = accumulator(call, layout), self._frames
-        # Only these qualify, because a state that is mutated in place cannot be finalized and then continued.
+        # Only these aggregates are incremental. Others mutate their state, so it cannot be finalized and continued.
         growing = frames.growing and call.name in (
             "count",
             "sum",

@@ -1,8 +1,9 @@
 """Builds a remote filter from a scan's condition, by choosing the predicates to push down and binding their values.
 
-Subexpressions that do not depend on the scanned row are evaluated here, once per execution, and sent as values. The
-conjunction is cut off before any predicate that is not pushable, or whose evaluation here fails, because such an error
-may be raised only for an actual row.
+A remote filter lets a shard on another node omit rows that the scan would reject. It is a flat list of *terms*, one per
+expression node (`terms.py`). Subexpressions that do not depend on the scanned row are evaluated here, once per
+execution, and sent as values. The conjunction is cut off before any predicate that is not pushable, or whose evaluation
+here fails, because such an error may be raised only for an actual row.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ class _Terms:
     def add_conjunction(self, conditions: Sequence[Expression]) -> None:
         """Add the longest pushable prefix of the conditions, followed by their conjunction.
 
-        Adds nothing if it is empty.
+        Adds nothing if the first condition is not pushable.
         """
         parts: list[TermIndex] = []
         for condition in takewhile(_may_be_prepared, conditions):

@@ -1,8 +1,9 @@
 """Compiles an encoded remote filter into a predicate over stored rows, on the node that holds them.
 
-The bytes come from another node and are not trusted. A term can reference only earlier terms, every function must be
-pushable, and both the depth and the work per row are bounded. The terms are converted back to an expression tree, which
-is compiled like any other condition.
+A remote filter is a scan condition that the reading node pushes down, as a flat list of expression nodes called
+*terms*. The bytes are not trusted. A term can reference only earlier terms, every function must be listed in
+`pushable`, and both the depth and the work per row are bounded. The terms are converted back to an expression tree,
+which is compiled like any other condition.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Defines the wire format of a remote filter: a table's layouts, values, and a condition as a list of terms. PURE.
+"""Defines the wire format of a remote filter, which is a scan condition that is pushed down to a remote shard. PURE.
 
-A term references its operands by their positions in the list, and they must precede it. The last term is the condition.
+A filter holds the table's row layouts, some values, and the condition as a list of *terms*, one per expression node. A
+term references its operands by their positions in the list, and they must precede it. The last term is the condition.
 Nothing is nested, so the receiver can bound the work before doing it. Values of all types are sent as a row in the
 storage codec, which preserves each exactly.
 """

@@ -1,6 +1,8 @@
 """Accounts for the memory of statements against `sql.work_memory` and against the budget of their process.
 
-If the budget is low, operators spill earlier. Rows that cannot be spilled wait for memory, and fail if none is freed.
+There are three levels: each operator has an `Account`, the accounts of a statement share an `Allowance`, and all
+allowances draw on the process's `Budget` in steps of STEP_BYTES. If the budget is low, operators spill earlier. Rows
+that cannot be spilled wait for memory, and fail if none is freed.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Spill, SpillFile
 
 KEPT_BYTES_MAX: Final = limits.declare(__name__, "KEPT_BYTES_MAX", 1 << 50, small=300)
-"""An operator always spills above this size. Unlike a tiny `sql.work_memory`, it rejects no unspillable rows."""
+"""An operator always spills above this size.
+
+Lowering it forces spilling. Unlike a tiny `sql.work_memory`, that never fails rows that cannot be spilled.
+"""
 
 
 class Allowance:
@@ -139,7 +144,7 @@ class Account:
     def is_full(self) -> bool:
         """Whether the operator must spill. Each operator can keep a small amount, regardless of the others.
 
-        It can keep no more than the budget's remaining room, so that later operators also find memory.
+        An operator can keep no more than the budget has left, so that later operators also find memory.
         """
         if self._size > KEPT_BYTES_MAX:
             return True

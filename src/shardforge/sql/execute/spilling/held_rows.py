@@ -1,7 +1,8 @@
 """Holds rows that outlive the execution that produced them, for cursors, loops and set-returning functions.
 
-A few rows are kept in a plain list. More are kept in a `Spool` with its own account, and can spill to a file. Code that
-receives such rows as a `Sequence` must therefore read them with `batches_of`, and release them with `let_go`.
+A few rows are kept in a plain list. More are kept in a `Spool`, a list that can spill to a file, with its own memory
+account. Code that receives such rows as a `Sequence` must therefore read them with `batches_of`, and release them with
+`let_go`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Provides the lists and sets that grow with the rows of a DML statement. Short ones are plain, long ones can spill.
+"""Provides the lists and sets that grow with the rows of a DML statement.
+
+A short one is an ordinary list or dictionary. A long list becomes a `Spool`, which can spill to disk:
 
     rows = spools.of(items)
     rows = spools.extended(rows, more)
@@ -23,7 +25,7 @@ from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
 from shardforge.storage.spill import Spill
 
 LOOKUP_PART: Final = 4
-"""A key set or a group gets its own quarter of the limit, because it would be slow if lists left it no room."""
+"""Each key set or group gets a separate quarter of the limit, because it would be slow if lists left it no room."""
 
 
 class Spools:
